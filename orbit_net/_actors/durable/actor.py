@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from orbit_net._actors.durable.definition import TRANSACTIONAL
-from orbit_net._actors.durable.turns.turn_context import TurnContext
+from orbit_net._actors.durable.turn import Turn
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
 from orbit_net._transports.streams.chain import calling
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import TypeVar as DefaultedTypeVar
 
-    from orbit_net._actors.durable.turns.runner import DurableRunner
+    from orbit_net._actors.durable.turn import Owner
     from orbit_net._base.validation import Timeout
     from orbit_net.model import AddressableReference, Key
 
@@ -45,7 +45,7 @@ def transactional(function: Function) -> Function:
     @wraps(function)
     async def method(*positional: Any, **named: Any) -> Any:
         turn = calling.get()
-        if not isinstance(turn, TurnContext) or turn.over:
+        if not isinstance(turn, Turn) or turn.over:
             return await function(*positional, **named)
         with turn.atomically(function.__name__):
             return await function(*positional, **named)
@@ -79,7 +79,7 @@ class Actor(Generic[State]):
     None retires a version and all before it: an actor that is still stored in one of them fails, and stays intact.
     """
 
-    _orbit_owner: DurableRunner | None = None
+    _orbit_owner: Owner | None = None
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""
@@ -101,7 +101,7 @@ class Actor(Generic[State]):
 
     def now(self) -> datetime:
         """Return the time in UTC on the clock of reminders, which is virtual in the ``actor_cluster`` fixture."""
-        return datetime.fromtimestamp(_owner(self).host.clock(), UTC)
+        return datetime.fromtimestamp(_owner(self).clock(), UTC)
 
     def actor(
         self,
@@ -112,8 +112,7 @@ class Actor(Generic[State]):
         idempotency_key: str | None = None,
     ) -> Other:
         """Return a typed proxy of another actor; see :meth:`ActorNode.actor`."""
-        node = _owner(self).host.node
-        proxy: Other = node.new_proxy(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+        proxy: Other = _owner(self).proxy(actor_class, key, timeout, idempotency_key)
         return proxy
 
     def delete_state(self) -> None:
@@ -122,8 +121,7 @@ class Actor(Generic[State]):
 
     def deactivate(self) -> None:
         """Deactivate the actor after this turn. The next invocation activates it again."""
-        turn = _turn(self)
-        turn.effects.append(turn.owner.deactivate)
+        _turn(self).deactivate()
 
     def set_reminder(
         self,
@@ -148,7 +146,7 @@ class Actor(Generic[State]):
         if at is not None:
             if after is not None or getattr(at, "tzinfo", None) is None:
                 raise ConfigurationError("'at' must be a datetime with a time zone, and excludes 'after'")
-            after = max(0.0, at.timestamp() - turn.owner.host.clock())
+            after = max(0.0, at.timestamp() - turn.owner.clock())
         delay, period = _schedule(after, every)
         turn.set_reminder(_name(name), _method_name(self, method), arguments, delay, period, is_relative=at is None)
 
@@ -172,19 +170,18 @@ class Actor(Generic[State]):
 
     def cancel_timer(self, name: str) -> None:
         """Cancel a timer, if it exists."""
-        turn = _turn(self)
-        turn.effects.append(lambda: turn.owner.timers.cancel(name))
+        _turn(self).cancel_timer(name)
 
 
-def _owner(actor: Actor[Any]) -> DurableRunner:
+def _owner(actor: Actor[Any]) -> Owner:
     # During the constructor, the instance is not yet attached to its activation.
     return actor._orbit_owner or _turn(actor).owner  # noqa: SLF001 - this module's class
 
 
-def _turn(actor: Actor[Any]) -> TurnContext:
+def _turn(actor: Actor[Any]) -> Turn:
     turn = calling.get()
     own = actor._orbit_owner  # noqa: SLF001 - this module's class
-    if not isinstance(turn, TurnContext) or turn.over or own not in (None, turn.owner):
+    if not isinstance(turn, Turn) or turn.over or own not in (None, turn.owner):
         raise ConfigurationError(
             f"the state, reminders and timers of {type(actor).__name__} are available only during its own turns; "
             "call it through a proxy, and use a timer for background work"

@@ -6,6 +6,9 @@ idempotency key.
 The caller's runtime may also retry a call by itself. It sends each call in a *slot*, which carries one call at a time
 and numbers its calls. The actor recognises the runtime's retry by its slot and sequence number.
 
+A Raft group keeps one record for each *lane*, which carries one of the caller's calls at a time, to any actor. The
+lane is the remainder of the sequence number.
+
 The header also names the transaction that the call belongs to. Finally, it holds the *tags* of the arguments, which
 record what their JSON does not show, such as an object's class.
 """
@@ -17,6 +20,9 @@ from typing import Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.common.idempotency import MAX_KEY
+
+LANES: Final = 1 << 20
+"""The divisor of a sequence number: more than a caller can have in flight."""
 
 
 class Header(NamedTuple):

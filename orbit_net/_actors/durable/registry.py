@@ -2,45 +2,28 @@
 
 from __future__ import annotations
 
-import inspect
-from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._actors.actor_type import ActorType
-from orbit_net._actors.durable.actor import Actor
+from orbit_net._actors.durable.actor_class import ActorClass
 from orbit_net._actors.durable.background.poller import ReminderPoller
 from orbit_net._actors.durable.background.sweeper import CHECK_INTERVAL, keep_sweeping
-from orbit_net._actors.durable.definition import ActorDefinition, is_durable
+from orbit_net._actors.durable.definition import is_durable
 from orbit_net._actors.durable.turns.host import Host
 from orbit_net._actors.durable.turns.reference import DurableRef
 from orbit_net._actors.durable.turns.runner import DurableRunner
-from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
+    from orbit_net._actors.actor_type import ActorType
     from orbit_net._actors.durable.turns.host import NodeAccess
     from orbit_net._actors.hosting.activation import Activation
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._rpc.transport.timers import Timers
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.model import AddressableReference, Invocation
-
-_OWN: Final = frozenset(name for name in vars(Actor) if not name.startswith("_"))
-
-
-class ActorClass(ActorType):
-    """An actor type with typed arguments. Raises :class:`ConfigurationError` for an unsupported annotation."""
-
-    def __init__(self, actor_class: type, name: str, factory: Callable[[AddressableReference], Any] | None) -> None:
-        local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
-        super().__init__(actor_class, name, factory, local)
-        self.invocable |= {RELEASE, REMIND, REPAIR}
-        self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
-        for method in self._methods:
-            self.definition.method(method)
 
 
 class Registry(Host):

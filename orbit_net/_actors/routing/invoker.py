@@ -31,17 +31,11 @@ from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._transports.streams.call_order import Line, Place, PlacedInvocation
 from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.chain import calling, chain_of, comes_back
-from orbit_net._transports.streams.failure import error_of
+from orbit_net._transports.streams.failure import exception_for
 from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation, LocalInvocation, oversize
 from orbit_net._transports.streams.reply_to import (
-    ABORTED,
-    CONFLICT,
-    DEADLOCK,
     PLATFORM,
-    SAVE_FAILED,
-    SAVE_IN_DOUBT,
-    STALE,
 )
 from orbit_net._transports.streams.sizes import WIDEST, oversized_result
 from orbit_net.errors import (
@@ -52,9 +46,6 @@ from orbit_net.errors import (
     OrbitError,
     OrbitTimeout,
     Overloaded,
-    SaveFailed,
-    SaveInDoubt,
-    TransactionAborted,
 )
 from orbit_net.model import Failure, InvocationFailure, InvocationValue, RoutedUnicast, Unicast
 
@@ -74,14 +65,6 @@ if TYPE_CHECKING:
 
 _MAX_CALLEES: Final = 1_024
 """The called actors whose last response is recorded. One with a queue responds often, and so is never evicted."""
-_DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
-    SAVE_FAILED: SaveFailed,
-    STALE: SaveFailed,
-    SAVE_IN_DOUBT: SaveInDoubt,
-    CONFLICT: partial(TransactionAborted, retryable=True),
-    ABORTED: TransactionAborted,
-}
-
 _OF_THE_RUNTIME: Final = frozenset({RELEASE, REMIND, REPAIR})
 
 _LAST_RESPONSES: Final = 1.0
@@ -641,18 +624,6 @@ def _check_chain(invocation: Invocation, caller: WaitChain, reentrant: Collectio
         )
 
 
-def _failed(invocation: Invocation, failure: InvocationFailure) -> OrbitError:
-    error = error_of(invocation, failure)
-    # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
-    error.retryable = failure.platform == DEADLOCK
-    kind = _DURABLE_ERRORS.get(failure.platform)
-    if kind is None:
-        return error
-    specific = kind(str(error))
-    specific.__cause__ = error
-    return specific
-
-
 def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: bool) -> str | OrbitError:
     """Return the result, or a retryable error. Raises a final error."""
     content = pending.content
@@ -660,7 +631,7 @@ def _outcome(invocation: Invocation, pending: AwaitedInvocation, *, idempotent: 
         return content.value
     if isinstance(content, InvocationFailure):
         if pending.fault is None:
-            raise _failed(invocation, content)
+            raise exception_for(invocation, content)
         error: OrbitError = ConnectionLost(content.description)
         if pending.fault is Fault.TIMED_OUT:
             error = OrbitTimeout(content.description)

@@ -80,6 +80,10 @@ class WaitChain:
         self.over = True
         self.asked = ()
 
+    def invocation(self) -> CurrentInvocation:
+        """Return what the running code may know about itself."""
+        return CurrentInvocation(self.reference, self.claim)
+
     def chain(self) -> Iterator[AddressableReference]:
         """Yield every actor that is currently waiting, nearest first."""
         # A tree, not a list, because an activation runs on behalf of all invocations in its mailbox.
@@ -177,4 +181,4 @@ def current_invocation() -> CurrentInvocation:
     waiting = calling.get()
     if waiting is None:
         raise ConfigurationError("current_invocation() can be called only inside an actor's methods and hooks")
-    return CurrentInvocation(waiting.reference, waiting.claim)
+    return waiting.invocation()

@@ -8,23 +8,41 @@ gets an exception of a base class instead.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._base.aio.user_errors import leaves_of
 from orbit_net._transports.common.model.message import ClassifiedFailure
-from orbit_net._transports.streams.reply_to import DEADLOCK, PLATFORM
-from orbit_net.errors import InvocationFailed
+from orbit_net._transports.streams.reply_to import (
+    ABORTED,
+    CONFLICT,
+    DEADLOCK,
+    PLATFORM,
+    SAVE_FAILED,
+    SAVE_IN_DOUBT,
+    STALE,
+)
+from orbit_net.errors import InvocationFailed, OrbitError, SaveFailed, SaveInDoubt, TransactionAborted
 from orbit_net.model import InvocationFailure
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from orbit_net.model import Invocation
 
 _MAX_REASON: Final = 8_192
 """Maximum characters of an error reason. An oversized message would end the whole stream."""
 _MAX_CLASSES: Final = 512
 """Maximum characters of the class names in a response."""
+_DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
+    SAVE_FAILED: SaveFailed,
+    STALE: SaveFailed,
+    SAVE_IN_DOUBT: SaveInDoubt,
+    CONFLICT: partial(TransactionAborted, retryable=True),
+    ABORTED: TransactionAborted,
+}
 
 
 def refusal(reason: object, platform: str = PLATFORM, classes: str = "") -> InvocationFailure:
@@ -89,6 +107,19 @@ def error_of(invocation: Invocation, failure: InvocationFailure) -> InvocationFa
             if _text_of(error) is not None:  # its __str__ may need attributes that only its constructor sets
                 return error
     return plain
+
+
+def exception_for(invocation: Invocation, failure: InvocationFailure) -> OrbitError:
+    """Return :func:`error_of`, or the error of the runtime that the failure's platform names."""
+    error = error_of(invocation, failure)
+    # Not retried here: the calling actor has to end its turn first, or the cycle would close again.
+    error.retryable = failure.platform == DEADLOCK
+    kind = _DURABLE_ERRORS.get(failure.platform)
+    if kind is None:
+        return error
+    specific = kind(str(error))
+    specific.__cause__ = error
+    return specific
 
 
 def _name_of(kind: type) -> str:

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_net._actors.durable.harness import ActorCluster
-from orbit_net._actors.durable.turns.turn_context import TurnContext
+from orbit_net._actors.durable.turn import Turn
 from orbit_net.errors import InvocationFailed
 from support.mutation import mutate
 from support.scripted_actors import run, scripted
@@ -199,9 +199,9 @@ CACHE = """
 @pytest.mark.once
 async def test_random_actor_programs_detect_an_injected_state_caching_bug(virtual_time, monkeypatch):
     """The cache is dropped by a turn that reads the state and fails, and so only kept references show it."""
-    mutate(monkeypatch, TurnContext, "_read_state", "self.unknown = state.unknown", CACHE.lstrip())
+    mutate(monkeypatch, Turn, "_read_state", "self.unknown = state.unknown", CACHE.lstrip())
     keep = "vars(actor)['cached'] = changed or document.state, state.value\n    return document if"
-    mutate(monkeypatch, TurnContext, "finish", "return document if", keep)
+    mutate(monkeypatch, Turn, "finish", "return document if", keep)
     differing = [
         seed for seed in range(20) if await history(seed, reloading=False) != await history(seed, reloading=True)
     ]

@@ -76,12 +76,23 @@ class Fingerprint:
         digests: Further digests, separated by spaces. One leaves out default values, so that it stays the same when a
             class or the method gains a default. One is of the JSON as it was sent. One has no trailing zeros in
             its decimals.
+        canonical: The one without default values and trailing zeros, for a receipt that has room for only one.
 
     ``origin`` is given for a nested call, and is the digest of the call with the caller's key. Within the same such
     call, two nested calls are also the same if they differ only in timestamps and UUIDs.
     """
 
-    __slots__ = ("_arguments", "_definition", "_omitted", "_size", "_unknown", "digests", "request", "stable")
+    __slots__ = (
+        "_arguments",
+        "_definition",
+        "_omitted",
+        "_size",
+        "_unknown",
+        "canonical",
+        "digests",
+        "request",
+        "stable",
+    )
 
     def __init__(
         self,
@@ -108,6 +119,7 @@ class Fingerprint:
                 text = self._text(inlined(placed), inlined(named), visiting(_Omission(None), definition.defaults))
             self.stable, self._omitted = digest(text), omission.omitted
             digests = [self.stable, digest(self._text(*sent))]
+        self.canonical = self.stable
         if definition.has_decimals:
             with suppress(Mismatch):
                 placed, named = visiting(_Normalization(unknown), definition.encode, *arguments)
@@ -115,7 +127,8 @@ class Fingerprint:
                     inlined(placed), inlined(named), visiting(_Normalization(None), definition.defaults)
                 )
                 if normal != text:
-                    digests.append(digest(normal))
+                    self.canonical = digest(normal)
+                    digests.append(self.canonical)
         if origin:
             digests.append(digest(origin + _GENERATED.sub("", text)))
         self.digests = " ".join(dict.fromkeys(digests))

@@ -291,7 +291,9 @@ async def review(store: StateStore, actor_type: str, schema: ActorSchema) -> Rev
 class SchemaGuard:
     """The schemas of one node's classes."""
 
-    def __init__(self) -> None:
+    def __init__(self, option: str = _CONFIG) -> None:
+        """``option`` tells the command that accepts a change where the store is."""
+        self._option = option
         self.schemas: dict[str, ActorSchema] = {}
         self.definitions: dict[str, ActorDefinition] = {}
         self.digests: dict[str, str] = {}
@@ -323,7 +325,7 @@ class SchemaGuard:
         """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
         errors: list[str] = []
         for name in sorted(self.pending - self.earlier.keys()):
-            errors += (await review(store, name, self.schemas[name])).errors(name)
+            errors += (await review(store, name, self.schemas[name])).errors(name, self._option)
         if errors:
             raise _incompatible(errors)
 
@@ -347,7 +349,7 @@ class SchemaGuard:
         schema = self.schemas[name]
         for _ in range(_ATTEMPTS):
             found = await review(store, name, schema)
-            if errors := found.errors(name):
+            if errors := found.errors(name, self._option):
                 raise _incompatible(errors)
             history, gaps = review_steps(found.history, schema)
             history = history.starting(schema)
@@ -359,9 +361,14 @@ class SchemaGuard:
         raise _contended(name)
 
     def _adopt(self, name: str, history: History, gaps: list[Gap]) -> None:
-        self.definitions[name].gaps = [one.check(gap_text(name, one)) for one in gaps]
+        self.definitions[name].gaps = [one.check(gap_text(name, one, self._option)) for one in gaps]
         self.definitions[name].newer_fields = history.newer_fields(self.schemas[name])
         self.earlier[name] = history.earlier(self.schemas[name])
+
+    def follow(self, name: str, record: Record | None) -> None:
+        """Take over what a type's record, which the caller has read, says about other schemas."""
+        with suppress(Incompatible):
+            self._adopt(name, *review_steps(history_in(record, name), self.schemas[name]))
 
     async def explain(self, store: StateStore, name: str, unknown: frozenset[str]) -> None:
         """Read a type's record again if an actor has unknown fields that are new here. Raises the store's errors.

@@ -37,7 +37,9 @@ def renaming(old: str, new: str) -> Finding:
     return Finding("renamed-type", old, f"its actors would be left behind, and those of {new} would start empty")
 
 
-async def check_new_type(store: StateStore, name: str, schema: ActorSchema, is_hosted: Callable[[str], bool]) -> None:
+async def check_new_type(
+    store: StateStore, name: str, schema: ActorSchema, is_hosted: Callable[[str], bool], option: str = "--config FILE"
+) -> None:
     """Raise :class:`Incompatible` if a type without records may be a renamed one. Raises the errors of the store."""
     if await has_records(store, name):
         return
@@ -49,7 +51,7 @@ async def check_new_type(store: StateStore, name: str, schema: ActorSchema, is_h
         if code not in history.approved and await has_actors(store, old):
             raise Incompatible(
                 f"{name} does not run, because no node hosts the stored type {text_of(old, finding)}. "
-                f"If the two are unrelated, run: {how_to_accept(old, code)}"
+                f"If the two are unrelated, run: {how_to_accept(old, code, option)}"
             )
 
 

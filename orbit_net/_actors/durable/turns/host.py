@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 import anyio
 
 from orbit_net._actors.durable.encoding.unknown_fields import DroppedFields
+from orbit_net._actors.durable.header import LANES
 from orbit_net._actors.durable.schema.guard import Incompatible, SchemaGuard, cause_of
 from orbit_net._actors.durable.schema.pending import PendingChecks
 from orbit_net._actors.durable.schema.renamed_types import check_new_type
@@ -109,6 +110,8 @@ class Host:
         """Its ``now`` is the event loop's clock, several times faster than anyio's."""
         self._name = ""
         self._numbers = count(1)
+        self._lanes = count()
+        self._free_lanes: list[int] = []
         self._slots: dict[AddressableReference, set[int]] = {}
         self._gate = LogRateLimiter(OUTAGE)
 
@@ -182,12 +185,14 @@ class Host:
         while index in used:
             index -= 1
         used.add(index)
-        return index, f"{self._name}.{index}", next(self._numbers)
+        lane = self._free_lanes.pop() if self._free_lanes else next(self._lanes)
+        return index, f"{self._name}.{index}", next(self._numbers) * LANES + lane
 
-    def free_slot(self, reference: AddressableReference, index: int) -> None:
+    def free_slot(self, reference: AddressableReference, index: int, sequence: int) -> None:
         """Make a retry slot available to the next call."""
         used = self._slots[reference]
         used.remove(index)
+        self._free_lanes.append(sequence % LANES)
         if not used:
             del self._slots[reference]
 

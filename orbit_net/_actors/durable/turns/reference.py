@@ -7,21 +7,17 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.encoding import tags
-from orbit_net._actors.durable.encoding.conversion import Mismatch, Visitor, visiting
 from orbit_net._actors.durable.header import Header
 from orbit_net._actors.durable.turns.turn_context import TurnContext
-from orbit_net._actors.reference import ActorRef, arguments_text
+from orbit_net._actors.durable.typed_ref import TypedRef
+from orbit_net._actors.reference import arguments_text
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._rpc.deadline import binding_deadline
-from orbit_net._transports.common.idempotency import check_key
 from orbit_net._transports.common.model.message import DurableInvocation, new_invocation
 from orbit_net._transports.streams.call_order import Line, Place, placed_invocation
 from orbit_net._transports.streams.chain import calling
 from orbit_net._transports.streams.reply_to import SETTLED, STALE
 from orbit_net.errors import (
-    ConfigurationError,
     ConnectionLost,
     DecodeError,
     InvocationFailed,
@@ -41,58 +37,14 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference
 
 
-class DurableRef(ActorRef):
-    """A handle of an ``Actor``. :meth:`invoke` takes JSON values, and a proxy takes the annotated types."""
+class DurableRef(TypedRef):
+    """A handle of an ``Actor`` whose calls travel as invocations."""
 
-    __slots__ = ("_definition", "_host", "_key")
+    __slots__ = ("_host",)
 
     def __init__(self, host: Host, actor_class: type, reference: AddressableReference, **options: Any) -> None:
-        self._definition = ActorDefinition.of(actor_class)
-        super().__init__(host.node.sender, reference, **options)
-        self._key = ""
+        super().__init__(host.node.sender, actor_class, reference, host.dropped_fields, **options)
         self._host = host
-
-    def use_key(self, key: object) -> None:
-        """Send an idempotency key with each call."""
-        if not self._definition.stateful:
-            name = self.reference.addressable_type
-            raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
-        self._key = check_key(key)
-
-    async def carry(
-        self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
-    ) -> Any:
-        """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
-        value = self._parsed(method, await self._send(method, given, signature))
-        if signature is None:
-            return value
-        turn = calling.get()
-        keeper = turn.keep_unknown if isinstance(turn, TurnContext) and not turn.over else self._dropped_fields
-        try:
-            return self._definition.method(method).decode_result(value, keeper)
-        except Mismatch as error:
-            raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
-
-    def _dropped_fields(self) -> Visitor:
-        return self._host.dropped_fields
-
-    def _encoded(self, method: str, given: Any, turn: TurnContext | None) -> tuple[Any, str]:
-        """Return the JSON value of typed arguments, and the ``tags`` of their header."""
-        definition, before = self._definition.method(method), tags.latest[0]
-        is_named = isinstance(given, dict)
-        arguments = ((), given) if is_named else (given, {})
-        try:
-            if turn is None and self._host.dropped_fields.unreported:
-                given = visiting(self._host.dropped_fields, definition.encode, *arguments)[is_named]
-            elif turn is None or turn.unknown is None:
-                given = definition.encode(*arguments)[is_named]
-            else:
-                given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
-            if tags.latest[0] is not before and (tree := tags.tags_of(given, tuples=False)) is not None:
-                return given, arguments_text(method, tree)
-        except Mismatch as error:
-            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
-        return given, "null" if definition.has_classes or definition.returns_classes else ""
 
     async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
         host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
@@ -128,7 +80,7 @@ class DurableRef(ActorRef):
                 header = header._replace(tags=tagged)
             return await self._retried(method, arguments, signature, header)
         finally:
-            host.free_slot(reference, index)
+            host.free_slot(reference, index, sequence)
 
     async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""

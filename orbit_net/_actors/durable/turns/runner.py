@@ -47,6 +47,7 @@ from orbit_net.model import Failure, InvocationFailure, InvocationValue
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from uuid import UUID
 
     from orbit_net._actors.durable.definition import ActorDefinition, MethodDefinition
     from orbit_net._actors.durable.records.document import Document
@@ -54,8 +55,9 @@ if TYPE_CHECKING:
     from orbit_net._actors.durable.turns.decisions import Ending
     from orbit_net._actors.durable.turns.host import Host
     from orbit_net._actors.hosting.activation import Activation
+    from orbit_net._base.validation import Timeout
     from orbit_net._transports.streams.chain import WaitingTurn
-    from orbit_net.model import InvocationResult
+    from orbit_net.model import InvocationResult, Key
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
@@ -110,6 +112,16 @@ class DurableRunner:
         """Whether a turn of a transaction may be queued, in which case :meth:`_end_waits` is scheduled."""
         self._loading = False
         """Whether :meth:`load` has started, after which a repair has to wait for the next activation."""
+
+    def clock(self) -> float:
+        """Return the seconds since the epoch."""
+        return self.host.clock()
+
+    def proxy(
+        self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
+    ) -> Any:
+        """Return a proxy of another actor."""
+        return self.host.node.new_proxy(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
 
     # --- lifecycle -------------------------------------------------------------------------------
 

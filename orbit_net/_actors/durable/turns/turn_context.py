@@ -2,59 +2,37 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
-from math import ceil
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from orbit_net._actors.durable.encoding.conversion import Mismatch, visiting
-from orbit_net._actors.durable.encoding.parts import attribute_within
-from orbit_net._actors.durable.encoding.state import WorkingState, stored_json
-from orbit_net._actors.durable.encoding.tags import tags_of, with_tags
-from orbit_net._actors.durable.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.durable.encoding.state import stored_json
 from orbit_net._actors.durable.header import NO_HEADER, Header
-from orbit_net._actors.durable.records.document import Document
 from orbit_net._actors.durable.records.fingerprint import Fingerprint
-from orbit_net._actors.durable.records.reminders import Reminder
+from orbit_net._actors.durable.turn import Turn, abort_reason, tagged
 from orbit_net._actors.state.ids import id_of
-from orbit_net._base.strict_json import read_json
 from orbit_net._rpc.call_variables import capture
-from orbit_net._transports.streams.chain import WaitChain
-from orbit_net._transports.streams.failure import failure_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from orbit_net._actors.durable.definition import MethodDefinition
+    from orbit_net._actors.durable.records.document import Document
     from orbit_net._actors.durable.turns.runner import DurableRunner
     from orbit_net._actors.durable.turns.transaction import Transaction
     from orbit_net._transports.streams.chain import WaitingTurn
     from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference
 
-_MAX_MILLISECONDS: Final = 1 << 60
 
+class TurnContext(Turn):
+    """A turn of an activation."""
 
-class TurnContext(WaitChain):
-    """A turn works on its own state object, so dropping the context undoes the turn."""
+    owner: DurableRunner
 
-    __slots__ = (
-        "_atomic",
-        "_calls",
-        "_state",
-        "aborted",
-        "document",
-        "effects",
-        "failed",
-        "fingerprint",
-        "header",
-        "owner",
-        "scheduled",
-        "transaction",
-        "unknown",
-    )
+    __slots__ = ("_atomic", "_calls", "effects", "failed", "fingerprint", "header", "scheduled", "transaction")
 
     def __init__(
         self,
@@ -64,10 +42,7 @@ class TurnContext(WaitChain):
         document: Document,
         header: Header = NO_HEADER,
     ) -> None:
-        super().__init__(owner.reference, asked, claim)
-        self.owner = owner
-        self.document = document
-        """With the turn's changes, except those to the state object."""
+        super().__init__(owner, document, asked, claim)
         self.header = header
         self.fingerprint: Fingerprint | None = None
         """That of a call with an idempotency key."""
@@ -77,18 +52,8 @@ class TurnContext(WaitChain):
         self.failed = False
         self.effects: list[Callable[[], None]] = []
         """Run once the turn is saved."""
-        self.unknown: UnknownFields | None = None
         self._atomic = 0
-        self.aborted = ""
-        """Why the turn must not be saved, if a transactional method has failed after a change."""
-        self._state: WorkingState | None = None
         self._calls: dict[tuple[AddressableReference, str], int] | None = None
-
-    def end(self) -> None:
-        """Mark the turn as finished."""
-        self.over, self.asked = True, ()
-        if self._state is not None:
-            self._state.close()
 
     @contextmanager
     def atomically(self, name: str) -> Iterator[None]:
@@ -102,32 +67,18 @@ class TurnContext(WaitChain):
         try:
             yield
         except BaseException as error:
-            reason = f"the transaction was aborted: {failure_of('its transactional method', error).description}"
             transaction = self.transaction
             if transaction is not None and outer is None:
-                transaction.opener_failure = reason
+                transaction.opener_failure = abort_reason(error)
             if self._changes() != before or (transaction is not None and transaction.calls > calls):
-                self.aborted = self.aborted or f"{reason}; the error was caught, but {name} had already made changes"
+                self.abort(name, error)
             raise
         finally:
             self._atomic -= 1
 
     def _changes(self) -> object:
         """Return a value that stays equal as long as the turn and its transaction change nothing."""
-        try:
-            state = None if self._state is None else self._state.changed(may_save=False)
-        except Exception:  # noqa: BLE001 - state may be invalid in the middle of a turn, and then counts as changed
-            return object()
-        others = {} if self.transaction is None else self.transaction.changes()
-        return state, self.document.state, self.document.reminders, len(self.effects), others
-
-    def keep_unknown(self) -> UnknownFields:
-        """Return the turn's unknown fields, to add those of an argument or a result."""
-        if self.unknown is None:
-            self.unknown = UnknownFields()
-            if self._state is not None:
-                self._state.unknown = self.unknown
-        return self.unknown
+        return self.changes(), len(self.effects), {} if self.transaction is None else self.transaction.changes()
 
     def transaction_of_call(self) -> Transaction | None:
         """Return the transaction that a call of another actor joins, if any. Raises :class:`ConfigurationError`."""
@@ -143,109 +94,13 @@ class TurnContext(WaitChain):
     def arguments(
         self, method: MethodDefinition, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""
     ) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """Convert the JSON values of a call's arguments. Raises :class:`Mismatch`.
-
-        With ``tags``, another version of the class has encoded them, so an unknown field is no misspelling but is kept.
-        """
-        if tags:
-            try:
-                tree = read_json(tags)
-            except ValueError:
-                raise Mismatch("tags in the header") from None
-            placed, named = (placed, with_tags(named, tree)) if named else (with_tags(list(placed), tree), named)
-        try:
-            arguments = method.decode(placed, named)
-        except Mismatch:
-            if not tags:
-                raise
-            arguments = visiting(self.keep_unknown(), method.decode, placed, named)
+        """Convert a call's arguments, and take their fingerprint if the call has a key. Raises :class:`Mismatch`."""
+        placed, named = tagged(placed, named, tags)
+        arguments = self.decoded(method, placed, named, is_tagged=bool(tags))
         header = self.header
         if header.key and self.owner.definition.stateful:
             self.fingerprint = Fingerprint(method, (placed, named), arguments, self.unknown, header.origin)
         return arguments
-
-    @property
-    def state(self) -> Any:
-        """The state object, which is decoded on first use."""
-        return (self._state or self._read_state()).value
-
-    @state.setter
-    def state(self, value: Any) -> None:
-        state = self._state or self._read_state()
-        state.value, state.replaced = value, True
-
-    def _read_state(self) -> WorkingState:
-        self._require_state()
-        definition = self.owner.definition
-        state = self._state = WorkingState(definition.state, self.document.state, self.unknown, definition.newer_fields)
-        self.unknown = state.unknown
-        return state
-
-    def _require_state(self) -> None:
-        if not self.owner.definition.stateful:
-            name = self.owner.definition.actor_class.__name__
-            raise ConfigurationError(
-                f"{name} has no state and no reminders; declare it as 'class {name}(Actor[State])'"
-            )
-
-    def delete(self) -> None:
-        """Delete the state and the reminders. The receipts stay, so that the deletion can be retried safely."""
-        self._require_state()
-        if self._state is not None:
-            self._state.close()
-        self._state = None
-        if self.unknown is not None:
-            self.unknown.clear_objects()
-        self.document = Document(None, {}, self.document.receipts.of_deleted_state(self.owner.host.now()))
-
-    def finish(self, actor: object, *, may_save: bool = True) -> Document:
-        """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
-        if (receipts := self.document.receipts).deleted:
-            self.document = self.document._replace(receipts=receipts.without_expired(self.owner.host.now()))
-        document, state = self.document, self._state
-        if state is None:
-            return document
-        changed = state.changed(may_save=may_save)
-        if (name := self.kept_attribute(actor)) is not None:
-            raise Mismatch(
-                "it refers to a part of the state, and changes through it in later turns would be lost; "
-                "go through self.state each time, or keep a copy",
-                f"attribute self.{name}",
-            )
-        return document if changed is None else Document(changed, document.reminders, document.receipts)
-
-    def kept_attribute(self, actor: object) -> str | None:
-        """Return the name of an attribute of the actor that refers to a mutable part of this turn's state, or None."""
-        if self._state is None or len(vars(actor)) == 1:  # only its owner
-            return None
-        return attribute_within(actor, self._state.value)
-
-    def may_keep_state(self, actor: object) -> bool:
-        """Return whether an attribute may refer to the state of a turn that has failed. Does not raise."""
-        try:
-            return self.kept_attribute(actor) is not None
-        except Exception:  # noqa: BLE001 - the turn may have put any object into the state
-            return True
-
-    def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
-        """Return the JSON of the arguments of a timer or reminder, and their tags.
-
-        Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
-        """
-        definition = self.owner.definition.method(method)
-
-        def encode(definition: MethodDefinition, *, tuples: bool) -> tuple[str, Any]:
-            placed, _ = visiting(self.unknown, definition.encode, arguments, {})
-            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
-
-        try:
-            definition.parameters.check(arguments, {})
-            if is_saved:
-                with suppress(Mismatch):
-                    return encode(definition.exact, tuples=True)
-            return encode(definition, tuples=False)
-        except (TypeError, Mismatch) as error:
-            raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 
     def set_timer(self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None) -> None:
         """Start a timer once the turn is saved."""
@@ -253,24 +108,13 @@ class TurnContext(WaitChain):
         header = Header(tags=stored_json(tags))
         self.effects.append(partial(self.owner.timers.start, name, method, given, header, after, every, capture()))
 
-    def set_reminder(
-        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, is_relative: bool
-    ) -> None:
-        """Add or replace a reminder. Without ``is_relative``, its first time was given as a date."""
-        self._require_state()
-        given, tags = self._scheduled(method, arguments, is_saved=True)
-        now = self.owner.host.clock()
-        due = min(ceil((now + after) * 1_000), _MAX_MILLISECONDS)
-        period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)
-        since = int(now * 1_000) if is_relative and period is not None else None
-        reminder = Reminder(method, read_json(given), due, period, since=since, tags=tags)
-        self.document = self.document.with_reminder(name, reminder)
+    def cancel_timer(self, name: str) -> None:
+        """Cancel a timer once the turn is saved."""
+        self.effects.append(partial(self.owner.timers.cancel, name))
 
-    def cancel_reminder(self, name: str) -> bool:
-        """Remove a reminder, and return whether it existed."""
-        existed = name in self.document.reminders
-        self.document = self.document.with_reminder(name, None)
-        return existed
+    def deactivate(self) -> None:
+        """End the activation once the turn is saved."""
+        self.effects.append(self.owner.deactivate)
 
     def derived_header(self, callee: AddressableReference, method: str) -> Header | None:
         """Return the keys of a nested call, the same in each attempt of this turn; None if the turn has no keys."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from orbit_net._actors.durable.turn import Turn
 from orbit_net._actors.durable.turns.reference import DurableRef
 from orbit_net._actors.durable.turns.runner import DurableRunner
 from orbit_net._actors.durable.turns.storage import Storage
@@ -38,9 +39,7 @@ DURABLE_BUGS = {
     ),
     "an unknown outcome is reported as a failure": Bug(Storage, "_commit", "SAVE_IN_DOUBT", "SAVE_FAILED"),
     "a transaction commits after a failed call": Bug(Transaction, "verdict", "return self.failure", "return result"),
-    "a failed turn keeps its state object": Bug(
-        TurnContext, "_read_state", "self.unknown = state.unknown", KEEP_OBJECT
-    ),
+    "a failed turn keeps its state object": Bug(Turn, "_read_state", "self.unknown = state.unknown", KEEP_OBJECT),
     "a retry has a new sequence number": Bug(
         DurableRef, "_retried", "repeated=True", "repeated=True, sequence=header.sequence + 1", seed=2
     ),
