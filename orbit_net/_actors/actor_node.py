@@ -5,12 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self
 
-from orbit_net._actors.actor_stats import reported
-from orbit_net._actors.actor_type import Marks, is_typed, marks_of, name_of
+from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.hosting.actor_server import ActorServer, LocalActors
-from orbit_net._actors.reference import ActorProxy, ActorRef
 from orbit_net._actors.routing.announcement import Departures, Inquiry, announce
 from orbit_net._actors.routing.deadlock import DeadlockDetector
 from orbit_net._actors.routing.handover import Handover
@@ -19,15 +18,10 @@ from orbit_net._actors.routing.invoker import Invoker
 from orbit_net._actors.routing.node_service import NodeService
 from orbit_net._actors.state.listing import KeyIterator, list_ids
 from orbit_net._actors.state.store import check_store
-from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.failing_loops import failure_checkpoint
-from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import TaskOwner
-from orbit_net._base.observe.actors import InvocationEnded
-from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import Timeout, several, timeout_of
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net._transports.streams.inbound_request import Received
@@ -40,17 +34,15 @@ from orbit_net.model import (
     AddressableReference,
     Invocation,
     NodeStatus,
-    key_of,
 )
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-    from uuid import UUID
 
     from anyio.abc import ByteStream
 
+    from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net._actors.durable.registry import Registry
-    from orbit_net._actors.durable.turns.reference import DurableRef
     from orbit_net._actors.settings import ActorSettings
     from orbit_net._actors.state.store import StateStore
     from orbit_net._transports.streams.connection_service import OrbitConnectionService
@@ -58,13 +50,8 @@ if TYPE_CHECKING:
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.directory import Directory
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import Int32Key, Key, NodeId
+    from orbit_net.model import Int32Key, NodeId
     from orbit_net.security import ClusterSecurity
-
-
-Actor = TypeVar("Actor")
-
-_NO_MARKS: Final = Marks()
 
 
 @dataclass(slots=True)
@@ -91,7 +78,7 @@ class ActorParts:
 
 
 @set_module("orbit_net.actors")
-class ActorNode(Openable):
+class ActorNode(Caller):
     """Hosts actors, and invokes actors on any node of the cluster.
 
     Serve :attr:`service` with a :class:`~orbit_net.server.Server` so that other nodes can reach this one. Use it with
@@ -123,8 +110,6 @@ class ActorNode(Openable):
             await server.listen("0.0.0.0:50051")
             await node.proxy(Account, "42").debit(amount=100)
     """
-
-    settings: LinkSettings
 
     def __init__(
         self,
@@ -233,65 +218,11 @@ class ActorNode(Openable):
         """Register an actor class on this node; see :meth:`ActorServer.register`."""
         self.actors.register(actor_class, name=name, factory=factory)
 
-    def ref(
-        self,
-        actor_type: type | str,
-        key: Key | str | int | UUID | None = None,
-        *,
-        timeout: Timeout = None,
-        idempotent: Sequence[str] = (),
-        via: Sequence[NodeId] = (),
-    ) -> ActorRef:
-        """Return a handle that invokes an actor on any node.
+    def _class_named(self, name: str) -> type | None:
+        return None if self._parts.registry is None else self._parts.registry.classes.get(name)
 
-        Args:
-            actor_type: The actor's type name or class. With a class, its :func:`idempotent` methods are retried.
-            key: The actor's key. A UUID is the same key as its string.
-            timeout: The limit for each invocation. The default is ``LinkSettings.timeout``.
-            idempotent: Further methods that may be retried after a lost connection.
-            via: Nodes to route the invocations through, in order.
-        """
-        if isinstance(actor_type, str):
-            name, marks = actor_type, _NO_MARKS
-            typed = None if self._parts.registry is None else self._parts.registry.classes.get(name)
-        else:
-            name, marks = name_of(actor_type), marks_of(actor_type)
-            typed = actor_type if is_typed(actor_type) else None
-            if marks.reentrant:
-                self._invoker.reentrant.update((name, method) for method in marks.reentrant)
-        reference = AddressableReference(name, key_of(key))
-        methods = marks.idempotent.union(several(idempotent)) if idempotent else marks.idempotent
-        if typed is None:
-            return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
-        host = self._parts.durable()
-        return host.ref_class(host, typed, reference, timeout=timeout, idempotent=methods, via=via)
-
-    def proxy(
-        self, actor_class: type[Actor], key: Key | str | int | UUID | None = None, *, timeout: Timeout = None
-    ) -> Actor:
-        """Return a typed proxy whose methods invoke the actor on whichever node hosts it."""
-        return cast("Actor", ActorProxy(actor_class, self.ref(actor_class, key, timeout=timeout)))
-
-    def actor(
-        self,
-        actor_class: type[Actor],
-        key: Key | str | int | UUID | None = None,
-        *,
-        timeout: Timeout = None,
-        idempotency_key: str | None = None,
-    ) -> Actor:
-        """Return a typed proxy like :meth:`proxy`, optionally for a call that must apply only once.
-
-        An :class:`Actor` with state stores the ``idempotency_key`` with the result of the first call that succeeds, and
-        returns that result when the call is repeated. Use a new key for each operation.
-        """
-        if idempotency_key is None:
-            return self.proxy(actor_class, key, timeout=timeout)
-        if not is_typed(actor_class):
-            raise ConfigurationError(f"{actor_class.__name__} is not an Actor, so it cannot store an idempotency key")
-        ref = cast("DurableRef", self.ref(actor_class, key, timeout=timeout))
-        ref.use_key(idempotency_key)
-        return cast("Actor", ActorProxy(actor_class, ref))
+    def _typed_caller(self) -> TypedCaller:
+        return self._parts.durable()
 
     def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
         """Iterate over the keys of the actors of a type that have state or reminders, without activating them.
@@ -416,52 +347,6 @@ class ActorNode(Openable):
     def _deliver_late(self, invocation: Invocation, reply_to: ReplyTo) -> None:
         attempts = reply_to.attempts if isinstance(reply_to, Received) else 0
         self._router.deliver(invocation, reply_to, attempts)
-
-    # --- invocations -----------------------------------------------------------------------------
-
-    async def invoke(
-        self,
-        invocation: Invocation,
-        *,
-        timeout: Timeout = None,
-        idempotent: bool = False,
-        via: Sequence[NodeId] = (),
-    ) -> str:
-        """Run an invocation on its actor's node and return the result as JSON; see :meth:`ActorRef.invoke`.
-
-        An invocation that did not reach its actor is retried. One that did is retried only if it is idempotent.
-
-        Args:
-            invocation: The actor, method and JSON arguments.
-            timeout: The limit over all attempts. The deadline of the call being handled applies if it is earlier.
-            idempotent: Retry after a lost connection.
-            via: Nodes to route the invocation through, in order.
-
-        Raises:
-            ConfigurationError: The node is not open.
-            ConnectionLost: The node was closed meanwhile, or the outcome is unknown.
-        """
-        try:
-            given = None if timeout is None else timeout_of(timeout)
-            audience = observed.actors
-            if audience is None:
-                return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
-            if not audience.only_counts or invocation.context:
-                ask = partial(self._invoker.invoke, timeout=given, idempotent=idempotent, via=tuple(via))
-                return await reported(invocation, ask)
-            clock, outcome = current_backend().clock, "value"
-            began = clock()
-            try:
-                return await self._invoker.invoke(invocation, timeout=given, idempotent=idempotent, via=tuple(via))
-            except BaseException as error:
-                outcome = type(error).__name__
-                raise
-            finally:
-                labels = "client", invocation.reference.addressable_type, invocation.method, outcome
-                audience.count(InvocationEnded, labels, clock() - began)
-        except Exception:
-            await failure_checkpoint()
-            raise
 
     def __repr__(self) -> str:
         return f"<ActorNode {self.node_id} {self.status.name}, {self.actors!r}, {len(self._links)} links>"

@@ -6,7 +6,7 @@ import tracemalloc
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.node import state_service
+from orbit_net._actors import state_service
 from orbit_net._base.log import filter as log_filter
 from orbit_net._base.log.escape import LONGEST_RECORD
 from orbit_net._base.validation import shown

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._actors.durable.actor_class import ActorClass
 from orbit_net._actors.durable.background.poller import ReminderPoller
 from orbit_net._actors.durable.background.sweeper import CHECK_INTERVAL, keep_sweeping
 from orbit_net._actors.durable.definition import is_durable
 from orbit_net._actors.durable.turns.host import Host
-from orbit_net._actors.durable.turns.reference import DurableRef
 from orbit_net._actors.durable.turns.runner import DurableRunner
 
 if TYPE_CHECKING:
@@ -28,9 +27,6 @@ if TYPE_CHECKING:
 
 class Registry(Host):
     """A host that registers ``Actor`` classes, and runs the background tasks of the durable ones."""
-
-    ref_class: Final = DurableRef
-    """The class of handles, for a node that must not import this package until it needs it."""
 
     def __init__(
         self,

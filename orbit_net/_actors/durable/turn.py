@@ -1,4 +1,4 @@
-"""One turn of an ``Actor`` on either kind of node: its state object and its reminders, before they are saved. No I/O."""
+"""One turn of an ``Actor`` on either kind of node: its state object and reminders, before they are saved. No I/O."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ class Turn(WaitChain, ABC):
             self.unknown.clear_objects()
         self.document = Document(None, {}, self.document.receipts.of_deleted_state(self._now()))
 
-    def finish(self, actor: object, *, may_save: bool = True) -> Document:
+    def finish(self, actor: object | None, *, may_save: bool = True) -> Document:
         """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
         if (receipts := self.document.receipts).deleted:
             self.document = self.document._replace(receipts=receipts.without_expired(self._now()))
@@ -196,7 +196,7 @@ class Turn(WaitChain, ABC):
 
     def kept_attribute(self, actor: object) -> str | None:
         """Return the name of an attribute of the actor that refers to a mutable part of this turn's state, or None."""
-        if self._state is None or len(vars(actor)) == 1:  # only its owner
+        if self._state is None or actor is None or len(vars(actor)) == 1:  # no instance stays, or only its owner
             return None
         return attribute_within(actor, self._state.value)
 

@@ -32,10 +32,11 @@ from orbit_net._actors.node.readiness import Readiness, Stage
 from orbit_net._actors.node.rebalancer import rebalance
 from orbit_net._actors.node.schemas import check_schemas, schemas_of, watch_schemas
 from orbit_net._actors.node.shutdown import Shutdown
-from orbit_net._actors.node.state_service import StateService
+from orbit_net._actors.node.state_keeper import NodeStateKeeper
 from orbit_net._actors.node.store.backend import StoreKind
 from orbit_net._actors.node.store_host import StoreHost
 from orbit_net._actors.state.backend import Unusable
+from orbit_net._actors.state_service import StateService
 from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
@@ -182,7 +183,7 @@ class OrbitNode(Openable):
             OrbitHealthService(self.health),
             GrpcHealthService(self.health),
             self._operators,
-            StateService(self._parts, self._operators),
+            StateService(NodeStateKeeper(self._parts), partial(self._operators.check, changes=True)),
             *services,
             *(service for feature in self._parts.features for service in feature.services),
         ]

@@ -16,7 +16,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
 
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
     from random import Random
 
-    from orbit_net._actors.routing.deadlock import DeadlockDetector
     from orbit_net._transports.common.directory.lookup import Lookup
     from orbit_net._transports.streams.call_order import Route
     from orbit_net._transports.streams.chain import WaitChain
@@ -72,6 +71,16 @@ _LAST_RESPONSES: Final = 1.0
 those that are already on the network can still arrive."""
 
 
+class Waits(Protocol):
+    """Tracks the invocations for which a node's actors wait."""
+
+    def add(self, caller: WaitChain, callee: AddressableReference, now: float) -> object:
+        """Record a wait, and return its key."""
+
+    def remove(self, key: object) -> None:
+        """Record that it has ended."""
+
+
 class Invoker:
     """Runs the invocations of one node's callers.
 
@@ -86,7 +95,7 @@ class Invoker:
         settings: LinkSettings,
         random: Random,
         here: Callable[[Invocation, ReplyTo, bool], None],
-        deadlocks: DeadlockDetector,
+        deadlocks: Waits | None,
     ) -> None:
         self.node_id = self._own_id = node_id
         self.directory = directory
@@ -157,7 +166,7 @@ class Invoker:
         caller, wait = calling.get(), None
         if caller is not None:
             _check_chain(invocation, caller, self.reentrant)
-            wait = self._deadlocks.add(caller, reference, now)
+            wait = None if self._deadlocks is None else self._deadlocks.add(caller, reference, now)
         place = kept = invocation.place if type(invocation) is PlacedInvocation else None
         try:
             is_new = kept is None or kept.line is None
@@ -198,7 +207,7 @@ class Invoker:
             if kept is None and place is not None:
                 place.leave()
             if caller is not None:
-                if wait is not None:
+                if self._deadlocks is not None:
                     self._deadlocks.remove(wait)
                 caller.queued = (caller.queued or 0.0) + self._time_in_queue(invocation, now)
 

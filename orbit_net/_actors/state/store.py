@@ -45,6 +45,8 @@ MAX_WRITES: Final = 32
 """Maximum actors in one commit. At three operations each, it fits etcd's default of 128 per transaction."""
 MAX_COMMIT_BYTES: Final = 576 * 1_024
 """Maximum total ``data`` of one commit. With the IDs and in base64, it fits the key space's Raft command of 1 MiB."""
+MAX_STATE: Final = 512 * 1_024
+"""Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
 SCHEMAS: Final = "#schema/"
 """The start of the ID of each record with the schemas of a type."""
 MAX_ID: Final = 2_048

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import logging
-import time
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from secrets import token_urlsafe
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import anyio
 
-from orbit_net._actors.durable.encoding.unknown_fields import DroppedFields
-from orbit_net._actors.durable.header import LANES
+from orbit_net._actors.client.typed_caller import TypedCaller
 from orbit_net._actors.durable.schema.guard import Incompatible, SchemaGuard, cause_of
 from orbit_net._actors.durable.schema.pending import PendingChecks
 from orbit_net._actors.durable.schema.renamed_types import check_new_type
@@ -76,8 +73,8 @@ class NodeAccess(NamedTuple):
     nodes: Callable[[], Iterable[NodeInfo]]
 
 
-class Host:
-    """The store, clock, timers and retry slots of one node. ``redeliver`` routes an invocation again."""
+class Host(TypedCaller):
+    """The store and the timers of one node. ``redeliver`` routes an invocation again."""
 
     def __init__(
         self,
@@ -87,12 +84,9 @@ class Host:
         random: Random,
         redeliver: Callable[[Invocation, ReplyTo], None],
     ) -> None:
+        super().__init__(node.sender, node.settings, random)
         self.node = node
-        self.random = random
-        self.dropped_fields = DroppedFields()
         self.redeliver = redeliver
-        self.clock: Callable[[], float] = time.time
-        """Returns seconds since the epoch."""
         self.is_placed: Callable[[AddressableReference], bool] = lambda _: True
         """Returns whether an actor's owner is known without a request to the directory."""
         self.classes: dict[str, type] = {}
@@ -108,11 +102,6 @@ class Host:
         self._tasks = tasks
         self.timers = timers
         """Its ``now`` is the event loop's clock, several times faster than anyio's."""
-        self._name = ""
-        self._numbers = count(1)
-        self._lanes = count()
-        self._free_lanes: list[int] = []
-        self._slots: dict[AddressableReference, set[int]] = {}
         self._gate = LogRateLimiter(OUTAGE)
 
     @property
@@ -159,10 +148,6 @@ class Host:
     def _is_hosted(self, name: str) -> bool:
         return name in self.classes or any(name in node.capabilities.addressable_types for node in self.node.nodes())
 
-    def now(self) -> int:
-        """Return milliseconds since the epoch."""
-        return int(self.clock() * 1_000)
-
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> None:
         """Start a task outside the current call chain, unless the node has stopped."""
         if self._tasks.running:
@@ -176,25 +161,6 @@ class Host:
     def new_id(self) -> str:
         """Return an ID that is unique in the cluster."""
         return token_urlsafe(12)
-
-    def take_slot(self, reference: AddressableReference) -> tuple[int, str, int]:
-        """Return a free retry slot for calls of an actor: its index, its name and a new sequence number."""
-        self._name = self._name or token_urlsafe(9)
-        used = self._slots.setdefault(reference, set())
-        index = len(used)
-        while index in used:
-            index -= 1
-        used.add(index)
-        lane = self._free_lanes.pop() if self._free_lanes else next(self._lanes)
-        return index, f"{self._name}.{index}", next(self._numbers) * LANES + lane
-
-    def free_slot(self, reference: AddressableReference, index: int, sequence: int) -> None:
-        """Make a retry slot available to the next call."""
-        used = self._slots[reference]
-        used.remove(index)
-        self._free_lanes.append(sequence % LANES)
-        if not used:
-            del self._slots[reference]
 
     def release_participants(self, transaction: Transaction) -> None:
         """Report a transaction's outcome to its participants, once. The lock of one that is not reached expires."""

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._actors.client.calling_turn import CallingTurn
 from orbit_net._actors.durable.header import Header
-from orbit_net._actors.durable.turns.turn_context import TurnContext
 from orbit_net._actors.durable.typed_ref import TypedRef
 from orbit_net._actors.reference import arguments_text
 from orbit_net._base.aio.backend import current_backend
@@ -32,8 +32,8 @@ from orbit_net.model import Invocation
 if TYPE_CHECKING:
     import inspect
 
-    from orbit_net._actors.durable.turns.host import Host
-    from orbit_net._actors.durable.turns.transaction import Transaction
+    from orbit_net._actors.client.calling_turn import OpenTransaction
+    from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net.model import AddressableReference
 
 
@@ -42,14 +42,14 @@ class DurableRef(TypedRef):
 
     __slots__ = ("_host",)
 
-    def __init__(self, host: Host, actor_class: type, reference: AddressableReference, **options: Any) -> None:
-        super().__init__(host.node.sender, actor_class, reference, host.dropped_fields, **options)
+    def __init__(self, host: TypedCaller, actor_class: type, reference: AddressableReference, **options: Any) -> None:
+        super().__init__(host.sender, actor_class, reference, host.dropped_fields, **options)
         self._host = host
 
     async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
         host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
         late: Header | None = None
-        turn = caller if isinstance(caller, TurnContext) and not caller.over else None
+        turn = caller if isinstance(caller, CallingTurn) and not caller.over else None
         if signature is not None:
             given, tagged = self._encoded(method, given, turn)
         arguments = arguments_text(method, given)
@@ -58,8 +58,8 @@ class DurableRef(TypedRef):
                 return await self._join(transaction, method, arguments, signature, tagged)
             if not self._key:
                 header = turn.derived_header(reference, method)
-        elif isinstance(caller, TurnContext) and caller.failed:  # in a task that the turn has left running
-            if caller.transaction is not None:
+        elif isinstance(caller, CallingTurn) and caller.failed:  # in a task that the turn has left running
+            if caller.is_in_transaction:
                 raise TransactionAborted(f"{reference}.{method} was not called, because its transaction has failed")
             if caller.header.key and not self._key:
                 late = caller.derived_header(reference, method)
@@ -84,7 +84,7 @@ class DurableRef(TypedRef):
 
     async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
         """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        node, timeout, started, attempts = self._host.node, self.timeout, current_backend().clock(), 0
+        host, timeout, started, attempts = self._host, self.timeout, current_backend().clock(), 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         place = Place()  # kept between the attempts, so that later calls do not overtake a repetition
         try:
@@ -94,8 +94,8 @@ class DurableRef(TypedRef):
                     return await self._node.invoke(invocation, timeout=timeout, via=self.via)
                 except OrbitError as error:
                     attempts += 1
-                    delay = node.settings().backoff.delay(attempts, self._host.random)
-                    limit = node.settings().timeout if self.timeout is None else self.timeout
+                    delay = host.settings().backoff.delay(attempts, host.random)
+                    limit = host.settings().timeout if self.timeout is None else self.timeout
                     timeout = min(started + limit, binding_deadline() or inf) - anyio.current_time() - delay
                     lost = isinstance(error, ConnectionLost)
                     stale = isinstance(error, SaveFailed) and getattr(error.__cause__, "platform", "") == STALE
@@ -114,7 +114,12 @@ class DurableRef(TypedRef):
             place.leave()
 
     async def _join(
-        self, transaction: Transaction, method: str, arguments: str, signature: inspect.Signature | None, tagged: str
+        self,
+        transaction: OpenTransaction,
+        method: str,
+        arguments: str,
+        signature: inspect.Signature | None,
+        tagged: str,
     ) -> str:
         """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
         header = transaction.header._replace(key=self._key, tags=tagged) if self._key or tagged else transaction.header

@@ -36,8 +36,7 @@ from orbit_net._actors.durable.records.inspection import REMINDER, STATE, read_p
 from orbit_net._actors.durable.records.receipts import read_receipts
 from orbit_net._actors.durable.schema.guard import cause_of
 from orbit_net._actors.durable.schema.migration import converted
-from orbit_net._actors.durable.turns.storage import MAX_STATE
-from orbit_net._actors.state.store import MAX_COMMIT_BYTES, CommitFailed, Conflict, Write
+from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_STATE, CommitFailed, Conflict, Write
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json, read_own_json, write_unicode_json
 

@@ -40,7 +40,16 @@ from orbit_net._actors.durable.records.document import (
 from orbit_net._actors.durable.schema.guard import cause_of
 from orbit_net._actors.durable.turns.transaction import NO_RECORD, UNKNOWN, Entry
 from orbit_net._actors.state.ids import id_of
-from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, CommitFailed, Conflict, Fenced, Write
+from orbit_net._actors.state.store import (
+    MAX_COMMIT_BYTES,
+    MAX_ID,
+    MAX_STATE,
+    MAX_WRITES,
+    CommitFailed,
+    Conflict,
+    Fenced,
+    Write,
+)
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.reply_to import CONFLICT, SAVE_FAILED, SAVE_IN_DOUBT, STALE
@@ -61,8 +70,6 @@ if TYPE_CHECKING:
 _log: Final = logging.getLogger("orbit_net.messaging")
 
 _ABSENT: Final = Snapshot()
-MAX_STATE: Final = 512 * 1_024
-"""Maximum bytes of the state and reminders in one commit. The store's limit leaves room for the rest of the records."""
 _SWEEP_COMMITS: Final = 3
 """The most commits with which a sweep changes one record and its archive."""
 

@@ -7,10 +7,11 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._actors.client.calling_turn import CallingTurn
 from orbit_net._actors.durable.encoding.state import stored_json
 from orbit_net._actors.durable.header import NO_HEADER, Header
 from orbit_net._actors.durable.records.fingerprint import Fingerprint
-from orbit_net._actors.durable.turn import Turn, abort_reason, tagged
+from orbit_net._actors.durable.turn import abort_reason, tagged
 from orbit_net._actors.state.ids import id_of
 from orbit_net._rpc.call_variables import capture
 from orbit_net.errors import ConfigurationError
@@ -27,12 +28,12 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference
 
 
-class TurnContext(Turn):
+class TurnContext(CallingTurn):
     """A turn of an activation."""
 
     owner: DurableRunner
 
-    __slots__ = ("_atomic", "_calls", "effects", "failed", "fingerprint", "header", "scheduled", "transaction")
+    __slots__ = ("_atomic", "_calls", "effects", "fingerprint", "scheduled", "transaction")
 
     def __init__(
         self,
@@ -79,6 +80,11 @@ class TurnContext(Turn):
     def _changes(self) -> object:
         """Return a value that stays equal as long as the turn and its transaction change nothing."""
         return self.changes(), len(self.effects), {} if self.transaction is None else self.transaction.changes()
+
+    @property
+    def is_in_transaction(self) -> bool:
+        """Whether it has begun or joined a transaction."""
+        return self.transaction is not None
 
     def transaction_of_call(self) -> Transaction | None:
         """Return the transaction that a call of another actor joins, if any. Raises :class:`ConfigurationError`."""

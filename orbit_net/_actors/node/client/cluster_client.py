@@ -13,24 +13,30 @@ is still starting therefore succeeds once that node has joined.
 from __future__ import annotations
 
 from contextvars import Context
+from random import Random
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import anyio
 
-from orbit_net._actors.actor_node import ActorNode
 from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.routing.invoker import Invoker
 from orbit_net._actors.state.listing import KeyIterator
-from orbit_net._base.aio.lifecycle import Openable
-from orbit_net._base.aio.tasks import Signal
+from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import Timeout, invalid_argument
+from orbit_net._rpc.client.channel_factory import ChannelFactory
+from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net._transports.common.directory.static import StaticNodeResolver
 from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.fault import Fault
 from orbit_net._transports.streams.link import NodeLink
+from orbit_net._transports.streams.link_pool import LinkPool
+from orbit_net._transports.streams.settings import LinkSettings, secured
 from orbit_net.errors import ConfigurationError, OrbitError, OrbitTimeout, RpcError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import ListActorsRequest
@@ -38,18 +44,20 @@ from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from ssl import SSLContext
     from uuid import UUID
 
+    from anyio.abc import ByteStream
+
+    from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net._actors.reference import ActorRef
-    from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._transports.streams.call_order import Line, Route
     from orbit_net._transports.streams.pending_invocation import AwaitedInvocation
-    from orbit_net._transports.streams.settings import LinkSettings
+    from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import AddressableReference, Int32Key, Key
+    from orbit_net.model import AddressableReference, Int32Key, Invocation, Key
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
@@ -187,16 +195,37 @@ class _GatewayInvoker(Invoker):
         return delay
 
 
-class _ClientNode(ActorNode):
-    """A node that is no member of the cluster, and hosts nothing."""
+def _refuse_local(invocation: Invocation, reply_to: ReplyTo, is_owner: bool) -> None:
+    raise AssertionError("each route of a client has a link")
 
-    def __init__(self, targets: Sequence[str], *, security: ClusterSecurity | None, **options: Any) -> None:
-        super().__init__(NodeId(token_hex(8), "client"), StaticNodeResolver([]), security=security, **options)
-        channels = self._links.channels
+
+class _ClientCaller(Caller):
+    """A caller that is no member of the cluster, and hosts nothing."""
+
+    def __init__(
+        self,
+        targets: Sequence[str],
+        *,
+        tls: TlsConfig | None = None,
+        security: ClusterSecurity | None = None,
+        interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+        settings: LinkSettings | None = None,
+        connector: Callable[[str], Awaitable[ByteStream]] | None = None,
+        random: Random | None = None,
+    ) -> None:
+        node_id, lookup = NodeId(token_hex(8), "client"), Lookup(StaticNodeResolver([]))
+        self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
+        self._random = random or Random()
+        self._tasks = TaskOwner("a cluster client")
+        self._typed: TypedCaller | None = None
+        channels = ChannelFactory(
+            tls=tls, interceptors=interceptors, connector=connector, settings=self.settings.channel_settings()
+        )
+        self._links = LinkPool(node_id, lookup, self.settings, channels, self._random, security)
         credentials = CallerCredentials(channels.interceptors, lambda: [channels.authority(one) for one in targets])
         gateways = [
             NodeLink(
-                self.node_id,
+                node_id,
                 None,
                 target,
                 settings=self.settings,
@@ -208,16 +237,39 @@ class _ClientNode(ActorNode):
             for target in targets
         ]
         self._invoker = invoker = _GatewayInvoker(
-            self.node_id,
-            self._lookup,
-            self._links,
-            self.settings,
-            self._random,
-            self._router.deliver_local,
-            self._deadlocks,
+            node_id, lookup, self._links, self.settings, self._random, _refuse_local, None
         )
         invoker.use(gateways, credentials, self._tasks)
         self._gateways = invoker
+
+    def _class_named(self, name: str) -> None:
+        return None
+
+    def _typed_caller(self) -> TypedCaller:
+        if self._typed is None:
+            from orbit_net._actors.client import typed_caller  # noqa: PLC0415 - only if used
+
+            self._typed = typed_caller.TypedCaller(self, lambda: self.settings, self._random)
+        return self._typed
+
+    async def open(self) -> Self:
+        """Start connecting."""
+        self._bind_loop()
+        with opening("a cluster client"):
+            await self._tasks.open()
+        self._links.start(self._tasks)
+        self._invoker.start()
+        return self
+
+    async def aclose(self) -> None:
+        """Fail the pending invocations, and close the connections."""
+        self._check_loop("a cluster client")
+        await run_close(self._aclose, self._tasks.caller())
+
+    async def _aclose(self) -> None:
+        self._invoker.stop()
+        self._links.close()
+        await self._tasks.close()
 
     async def list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
         """Return a page of stored actors from the first node that can serve it."""
@@ -248,7 +300,7 @@ class ClusterClient(Openable):
             isinstance(listed, list | tuple) and listed and all(isinstance(one, str) and one.strip() for one in listed)
         ):
             raise invalid_argument("targets", targets, "the addresses of nodes, such as 'a:7001,b:7002'")
-        self._node = _ClientNode([target.strip() for target in listed], **options)
+        self._node = _ClientCaller([target.strip() for target in listed], **options)
         self._count = len(listed)
 
     async def open(self) -> Self:

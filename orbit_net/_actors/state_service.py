@@ -6,18 +6,16 @@ import json
 import logging
 import re
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.node.schemas import other_writers
 from orbit_net._actors.state.ids import actor_of
 from orbit_net._actors.state.listing import MAX_PAGE, list_actors
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.strict_json import read_json
-from orbit_net._transports.common.model.message import REPAIR
-from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitError, StorageError
+from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.proto.orbit.node import (
     CheckSchemaRequest,
     CheckSchemaResponse,
@@ -35,40 +33,59 @@ from orbit_net.proto.orbit.node.services import StateServiceBase
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Mapping
 
+    from orbit_net._actors.durable.schema.guard import SchemaGuard
     from orbit_net._actors.durable.turns.repair import Outcome, Repair
-    from orbit_net._actors.node.operator_service import OperatorService
-    from orbit_net._actors.node.parts import NodeParts
     from orbit_net._actors.state.store import StateStore
-    from orbit_net.model import AddressableReference
+    from orbit_net.model import AddressableReference, NodeId
 
 _log: Final = logging.getLogger("orbit_net.node")
 
 _TOKEN: Final = re.compile(r"([0-9]{1,18})(f?u?):([!-~]+|[!-~]*\x7f)")
 
 
-class StateService(StateServiceBase):
-    """Reads go to the store, and need no class. Repairs go to the actor's mailbox, if a node hosts its type.
+class StateKeeper(Protocol):
+    """What the service needs of a node. Its methods may raise :class:`GRPCError`."""
 
-    The package of durable actors is imported on first use, since plain actors need none.
+    node_id: NodeId
+
+    def store(self) -> StateStore:
+        """Return the actors' records."""
+
+    async def is_unused(self) -> bool:
+        """Return whether there is no store yet, and a read must not create one."""
+
+    def classes(self) -> Mapping[str, type]:
+        """Return this node's subclasses of ``Actor``, by the name of their type."""
+
+    def schemas(self) -> SchemaGuard:
+        """Return their schemas."""
+
+    def is_hosted(self, actor_type: str) -> bool:
+        """Return whether any node has a class for a type."""
+
+    async def other_writers(self, actor_type: str, schema: str) -> list[str]:
+        """Return a message for each peer that may save a type's actors in a schema with another digest."""
+
+    async def repair(self, reference: AddressableReference, repair: Repair) -> Outcome:
+        """Apply a repair."""
+
+
+class StateService(StateServiceBase):
+    """Reads go to the store, and need no class. ``check_operator`` raises unless the caller may use the service.
+
+    The package of actor classes is imported on first use, since plain actors need none.
     """
 
-    def __init__(self, parts: NodeParts, operators: OperatorService) -> None:
-        self._parts = parts
-        self._operators = operators
+    def __init__(self, keeper: StateKeeper, check_operator: Callable[[], None]) -> None:
+        self._keeper = keeper
+        self._check_operator = check_operator
 
     def _store(self) -> StateStore:
         """Check that the caller is an operator, and return the store."""
-        self._operators.check(changes=True)
-        if self._parts.actors.store is None:
-            raise GRPCError(Status.FAILED_PRECONDITION, f"{self._parts.node_id} has no state store")
-        return self._parts.actors.store
-
-    async def _is_unused(self) -> bool:
-        """Return whether this node needs no store and none exists, in which case a read would create it."""
-        store, needs_store = self._parts.store, self._parts.actor_parts.durable().durable_types
-        return not needs_store and store.database is not None and await store.existing() is None
+        self._check_operator()
+        return self._keeper.store()
 
     async def list_actors(self, request: ListActorsRequest) -> ListActorsResponse:
         """Return a page of actors."""
@@ -77,8 +94,8 @@ class StateService(StateServiceBase):
             raise GRPCError(Status.INVALID_ARGUMENT, "a key prefix needs an actor type")
         if len(request.type) + len(request.prefix) > MAX_ID:  # no ID starts with this, and escaping it takes seconds
             return ListActorsResponse()
-        with _reading():
-            if await self._is_unused():
+        with reading():
+            if await self._keeper.is_unused():
                 return ListActorsResponse()
             found, after = await list_actors(store, request.type, request.prefix, request.page_token, limit)
         actors = [ListedActor(id=one.actor, version=one.version, size=one.size, due=one.due) for one in found]
@@ -90,16 +107,17 @@ class StateService(StateServiceBase):
         _reference(request.id)
         from orbit_net._actors.durable.records.inspection import describe  # noqa: PLC0415 - see the class
 
-        with _reading():
-            record = None if await self._is_unused() else await store.load(request.id)
+        with reading():
+            record = None if await self._keeper.is_unused() else await store.load(request.id)
             if record is None:
                 raise GRPCError(Status.NOT_FOUND, f"{request.id} has no stored state or reminders")
             return GetStateResponse(version=record.version, json=await describe(store, record))
 
     async def repair_state(self, request: RepairStateRequest) -> RepairStateResponse:
         """Change an actor's record, and log who did."""
-        store, reference = self._store(), _reference(request.id)
-        from orbit_net._actors.durable.turns.repair import Repair, apply  # noqa: PLC0415 - see the class
+        self._store()
+        reference = _reference(request.id)
+        from orbit_net._actors.durable.turns.repair import Repair  # noqa: PLC0415 - see the class
 
         if request.put is not None:
             repair = Repair("put", request.put.json, request.put.schema, request.if_version)
@@ -109,15 +127,7 @@ class StateService(StateServiceBase):
             repair = Repair("delete", "", 0, request.if_version)
         else:
             raise GRPCError(Status.INVALID_ARGUMENT, "the request has no change")
-        if self._has_mailbox(reference.addressable_type):
-            outcome = await self._send(reference, repair)
-        else:
-            with _reading():
-                if await self._is_unused():
-                    text = f"{request.id} was not changed: no node hosts its type, and it has no stored state"
-                    raise GRPCError(Status.NOT_FOUND, text)
-            # Should a node activate the actor meanwhile, the record's version keeps either from overwriting the other.
-            outcome = await apply(store, request.id, repair, None, None)
+        outcome = await self._keeper.repair(reference, repair)
         if outcome.status != Status.OK.name:
             raise GRPCError(Status[outcome.status], outcome.reason)
         what = f"cancel the reminder {repair.argument!r}" if repair.action == "cancel" else f"{repair.action} the state"
@@ -132,7 +142,7 @@ class StateService(StateServiceBase):
         from orbit_net._actors.durable.schema import history as schema_history  # noqa: PLC0415 - see the class
 
         if not request.json:
-            with _reading():
+            with reading():
                 try:
                     return CheckSchemaResponse(deployed=await self._deployed(store, name))
                 except schema_guard.Incompatible as error:
@@ -141,8 +151,8 @@ class StateService(StateServiceBase):
             schema = schema_history.read_entry(read_json(request.json), ()).schema
         except ValueError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"the schema of {name} is invalid: {error}") from None
-        with _reading():
-            if await self._is_unused():
+        with reading():
+            if await self._keeper.is_unused():
                 return CheckSchemaResponse()
             try:
                 found = await schema_guard.review(store, name, schema)
@@ -158,34 +168,33 @@ class StateService(StateServiceBase):
         from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
         from orbit_net._actors.durable.schema import schemas  # noqa: PLC0415 - see the class
 
-        record = None if await self._is_unused() else await store.load(schema_guard.record_of(name))
+        record = None if await self._keeper.is_unused() else await store.load(schema_guard.record_of(name))
         methods = () if record is None else await schema_guard.reminder_methods(store, name)
-        classes = self._parts.actor_parts.durable().classes
-        is_hosted = any(name in node.capabilities.addressable_types for node in self._parts.directory.nodes)
+        classes = self._keeper.classes()
         facts = {
             "history": schema_guard.history_in(record, name).encode().decode(),
             "interface": schemas.interface_of(definition.ActorDefinition.of(classes[name]))
             if name in classes
             else None,
             "reminders": None if methods is None else sorted(methods),
-            "elsewhere": is_hosted and name not in classes,
+            "elsewhere": self._keeper.is_hosted(name) and name not in classes,
             "types": sorted(classes),
         }
         return json.dumps(facts)
 
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
-        store, name, registry = self._store(), _type(request.type), self._parts.actor_parts.durable()
+        store, name = self._store(), _type(request.type)
         from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
         from orbit_net._actors.durable.schema import migration  # noqa: PLC0415 - see the class
 
-        schemas, token = registry.schemas, _TOKEN.fullmatch(request.page_token)
+        schemas, token = self._keeper.schemas(), _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the page token is not that of a migration")
         if name not in schemas.schemas:
-            text = f"{self._parts.node_id} has no class with state for {name}; connect to a node that hosts the type"
+            text = f"{self._keeper.node_id} has no class with state for {name}; connect to a node that hosts the type"
             raise GRPCError(Status.FAILED_PRECONDITION, text)
-        with _reading(), _recorded():
+        with reading(), _recorded():
             await schemas.admit_all(store)
             history = schema_guard.history_in(await store.load(schema_guard.record_of(name)), name)
             epoch, marks, after = (history.epoch, "", "") if token is None else (int(token[1]), token[2], token[3])
@@ -211,9 +220,7 @@ class StateService(StateServiceBase):
         return response
 
     async def _require_one_schema(self, actor_type: str, schema: str) -> None:
-        if self._parts.directory.trouble:
-            raise GRPCError(Status.UNAVAILABLE, f"cannot migrate {actor_type}: {self._parts.directory.trouble}")
-        if others := await other_writers(self._parts, actor_type, schema):
+        if others := await self._keeper.other_writers(actor_type, schema):
             text = f"cannot migrate {actor_type} until all nodes that host it run the same class: {'; '.join(others)}"
             raise GRPCError(Status.FAILED_PRECONDITION, text)
 
@@ -222,37 +229,10 @@ class StateService(StateServiceBase):
         from orbit_net._actors.durable.turns.repair import Repair  # noqa: PLC0415 - see the class
 
         try:
-            outcome = await self._send(_reference(actor), Repair("migrate"))
+            outcome = await self._keeper.repair(_reference(actor), Repair("migrate"))
         except GRPCError as error:
             return error.message or error.status.name
         return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
-
-    def _has_mailbox(self, actor_type: str) -> bool:
-        """Return whether a node may activate the actors of a type with their records."""
-        actors, directory = self._parts.actors, self._parts.directory
-        if directory.trouble:
-            raise GRPCError(Status.UNAVAILABLE, f"nothing was changed: {directory.trouble}")
-        if actor_type in actors.actors.addressable_types:  # a plain class may have taken over the name
-            return actor_type in self._parts.actor_parts.durable().classes
-        return any(actor_type in node.capabilities.addressable_types for node in directory.nodes)
-
-    async def _send(self, reference: AddressableReference, repair: Repair) -> Outcome:
-        """Have the actor's node apply a repair. One that may have arrived is not sent again."""
-        from orbit_net._actors.durable.turns.repair import Outcome  # noqa: PLC0415 - see the class
-        from orbit_net._actors.durable.turns.repair_turns import invocation_of  # noqa: PLC0415 - see the class
-
-        try:
-            return Outcome(*read_json(await self._parts.actors.invoke(invocation_of(reference, repair))))
-        except InvocationFailed as error:
-            reason = error.reason
-            if f"no method {REPAIR!r}" in reason:
-                reason = "its node has a plain class for it; deploy the durable class there"
-            raise GRPCError(Status.FAILED_PRECONDITION, f"{reference} was not changed: {reason}") from error
-        except ConfigurationError as error:  # too large for a message
-            raise GRPCError(Status.INVALID_ARGUMENT, f"{reference} was not changed: {error}") from error
-        except OrbitError as error:
-            text = f"{reference} may or may not have been changed; check with 'state show': {error}"
-            raise GRPCError(Status.UNAVAILABLE, text) from error
 
 
 def _reference(actor: str) -> AddressableReference:
@@ -265,7 +245,8 @@ def _reference(actor: str) -> AddressableReference:
 
 
 @contextmanager
-def _reading() -> Iterator[None]:
+def reading() -> Iterator[None]:
+    """Report a failure of the store."""
     try:
         yield
     except StorageError as error:

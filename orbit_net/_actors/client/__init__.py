@@ -1,0 +1,1 @@
+"""The calling side of actors: handles, proxies, retries, and the clients of ``connect()``."""
