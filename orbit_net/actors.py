@@ -2,21 +2,21 @@
 
 from typing import TYPE_CHECKING
 
-from orbit_net._actors.actor_node import ActorNode
 from orbit_net._actors.actor_type import idempotent, reentrant, stored_as
-from orbit_net._actors.hosting.actor_server import ActorServer
-from orbit_net._actors.node.client.cluster_client import ClusterClient, connect
-from orbit_net._actors.reference import ActorProxy, ActorRef
-from orbit_net._actors.settings import ActorSettings
+from orbit_net._actors.client.cluster_client import ClusterClient, connect
+from orbit_net._actors.client.reference import ActorProxy, ActorRef
+from orbit_net._actors.sharded.actor_node import ActorNode
+from orbit_net._actors.sharded.hosting.actor_server import ActorServer
+from orbit_net._actors.sharded.settings import ActorSettings
 from orbit_net._base.lazy import lazy_exports
 from orbit_net._transports.streams.chain import CurrentInvocation, current_invocation
 from orbit_net._transports.streams.connection_service import Invoke, OrbitConnectionService, current_message
 from orbit_net._transports.streams.settings import LinkSettings
 
 if TYPE_CHECKING:
-    from orbit_net._actors.durable.actor import Actor, transactional
+    from orbit_net._actors.classes.actor import Actor, transactional
 else:
-    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._actors.durable.actor": ["Actor", "transactional"]})
+    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._actors.classes.actor": ["Actor", "transactional"]})
 
 __all__ = [
     "Actor",

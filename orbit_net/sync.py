@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._actors.node.client.blocking_client import ClusterClient, connect
+    from orbit_net._actors.client.blocking_client import ClusterClient, connect
     from orbit_net._rpc.client.stub import CallInfo
     from orbit_net._rpc.sync.any_stub import blocking
     from orbit_net._rpc.sync.channel import Channel
@@ -18,7 +18,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._actors.node.client.blocking_client": ["ClusterClient", "connect"],
+            "orbit_net._actors.client.blocking_client": ["ClusterClient", "connect"],
             "orbit_net._rpc.client.stub": ["CallInfo"],
             "orbit_net._rpc.sync.any_stub": ["blocking"],
             "orbit_net._rpc.sync.channel": ["Channel"],

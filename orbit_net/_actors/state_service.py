@@ -35,8 +35,8 @@ from orbit_net.server import current_call
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-    from orbit_net._actors.durable.schema.guard import SchemaGuard
-    from orbit_net._actors.durable.turns.repair import Outcome, Repair
+    from orbit_net._actors.classes.repair import Outcome, Repair
+    from orbit_net._actors.classes.schema.guard import SchemaGuard
     from orbit_net._actors.state.store import StateStore
     from orbit_net.model import AddressableReference, NodeId
 
@@ -105,7 +105,7 @@ class StateService(StateServiceBase):
         """Return an actor's record, which may be a tombstone."""
         store = self._store()
         _reference(request.id)
-        from orbit_net._actors.durable.records.inspection import describe  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.records.inspection import describe  # noqa: PLC0415 - see the class
 
         with reading():
             record = None if await self._keeper.is_unused() else await store.load(request.id)
@@ -117,7 +117,7 @@ class StateService(StateServiceBase):
         """Change an actor's record, and log who did."""
         self._store()
         reference = _reference(request.id)
-        from orbit_net._actors.durable.turns.repair import Repair  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.repair import Repair  # noqa: PLC0415 - see the class
 
         if request.put is not None:
             repair = Repair("put", request.put.json, request.put.schema, request.if_version)
@@ -138,8 +138,8 @@ class StateService(StateServiceBase):
     async def check_schema(self, request: CheckSchemaRequest) -> CheckSchemaResponse:
         """Compare a schema with the stored ones, as the start of a node does."""
         store, name = self._store(), _type(request.type)
-        from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
-        from orbit_net._actors.durable.schema import history as schema_history  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import history as schema_history  # noqa: PLC0415 - see the class
 
         if not request.json:
             with reading():
@@ -164,9 +164,9 @@ class StateService(StateServiceBase):
 
     async def _deployed(self, store: StateStore, name: str) -> str:
         """Return the facts for a check in the command, since only that can run the new upgrade steps."""
-        from orbit_net._actors.durable import definition  # noqa: PLC0415 - see the class
-        from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
-        from orbit_net._actors.durable.schema import schemas  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes import definition  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import schemas  # noqa: PLC0415 - see the class
 
         record = None if await self._keeper.is_unused() else await store.load(schema_guard.record_of(name))
         methods = () if record is None else await schema_guard.reminder_methods(store, name)
@@ -185,8 +185,8 @@ class StateService(StateServiceBase):
     async def migrate_state(self, request: MigrateStateRequest) -> MigrateStateResponse:
         """Migrate a page of actors. The token has the epoch of the first page, and what the pages so far have found."""
         store, name = self._store(), _type(request.type)
-        from orbit_net._actors.durable.schema import guard as schema_guard  # noqa: PLC0415 - see the class
-        from orbit_net._actors.durable.schema import migration  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import guard as schema_guard  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.schema import migration  # noqa: PLC0415 - see the class
 
         schemas, token = self._keeper.schemas(), _TOKEN.fullmatch(request.page_token)
         if request.page_token and token is None:
@@ -226,7 +226,7 @@ class StateService(StateServiceBase):
 
     async def _migrate(self, actor: str) -> str:
         """Have an actor's node save it in the current schema. Returns why that failed, or nothing."""
-        from orbit_net._actors.durable.turns.repair import Repair  # noqa: PLC0415 - see the class
+        from orbit_net._actors.classes.repair import Repair  # noqa: PLC0415 - see the class
 
         try:
             outcome = await self._keeper.repair(_reference(actor), Repair("migrate"))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._actors.durable.harness import ActorCluster
+    from orbit_net._actors.sharded.durable.harness import ActorCluster
     from orbit_net.testing.channel import ChannelFor
     from orbit_net.testing.clock import VirtualClock, virtual_time
     from orbit_net.testing.faulty import Break, End, Fault, FaultyStream, Pause
@@ -17,7 +17,7 @@ else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._actors.durable.harness": ["ActorCluster"],
+            "orbit_net._actors.sharded.durable.harness": ["ActorCluster"],
             "orbit_net.testing.channel": ["ChannelFor"],
             "orbit_net.testing.clock": ["VirtualClock", "virtual_time"],
             "orbit_net.testing.faulty": ["Break", "End", "Fault", "FaultyStream", "Pause"],

@@ -112,7 +112,7 @@ async def test_status_message_is_cut_before_it_is_escaped_for_a_client_without_a
 
 @pytest.mark.anyio
 async def test_listing_actors_by_a_prefix_longer_than_any_id_does_not_reach_the_store(monkeypatch, tmp_path):
-    monkeypatch.setattr(state_service.StateService, "_is_unused", None)
+    monkeypatch.setattr(state_service, "list_actors", None)
     config = NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0", "data": str(tmp_path)})
     async with OrbitNode(config) as node, Channel(node.address) as channel:
         page = await StateServiceStub(channel).list_actors(ListActorsRequest(type="A", prefix=HUGE))

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import anyio
 import pytest
 
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor
 from support.wallets import Wallet

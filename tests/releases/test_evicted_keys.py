@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.durable.records import overflow
-from orbit_net._actors.durable.records.receipts import Receipt
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.classes.records import overflow
+from orbit_net._actors.classes.records.receipts import Receipt
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
 
 FIXTURE = Path(__file__).parent / "data" / "evicted-keys-1.json"

@@ -15,7 +15,7 @@ from administration.cluster import Cluster
 from administration.ledger import Ledger
 
 import orbit_net
-from orbit_net._actors.node.store.record import recorded_identity
+from orbit_net._actors.sharded.node.store.record import recorded_identity
 from orbit_net._base.aio.gather import gather
 from orbit_net.actors import connect
 from support import upgrade_app

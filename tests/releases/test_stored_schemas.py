@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed

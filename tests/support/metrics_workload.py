@@ -8,7 +8,7 @@ from functools import partial
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.durable.harness import ActorCluster
+from orbit_net._actors.sharded.durable.harness import ActorCluster
 from orbit_net.actors import Actor
 from orbit_net.client import (
     BackoffPolicy,

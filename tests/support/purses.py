@@ -5,12 +5,12 @@ from dataclasses import make_dataclass
 from decimal import Decimal
 
 from orbit_net._actors.actor_type import name_of
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.schema.deployment import Check, Deployed
-from orbit_net._actors.durable.schema.guard import history_in, reminder_methods
-from orbit_net._actors.durable.schema.migration import migrate_page, retire
-from orbit_net._actors.durable.schema.schemas import interface_of
-from orbit_net._actors.durable.turns.repair import Repair, apply
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.repair import Repair, apply
+from orbit_net._actors.classes.schema.deployment import Check, Deployed
+from orbit_net._actors.classes.schema.guard import history_in, reminder_methods
+from orbit_net._actors.classes.schema.migration import migrate_page, retire
+from orbit_net._actors.classes.schema.schemas import interface_of
 from orbit_net._actors.state.store import Write
 from support.scripted_actors import run, scripted
 

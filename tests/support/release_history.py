@@ -24,10 +24,16 @@ from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
 
 # The private packages have these names today, and up to 0.12.0.
-_ACTORS, _STORES = ("_actors", "_actors") if find_spec("orbit_net._actors") else ("_cluster.actors", "_cluster")
-ActorCluster = import_module(f"orbit_net.{_ACTORS}.durable.harness").ActorCluster
-MemoryStore = import_module(f"orbit_net.{_STORES}.state.memory").MemoryStore
-Record = import_module(f"orbit_net.{_STORES}.state.store").Record
+_ROOT = "orbit_net._actors" if find_spec("orbit_net._actors") else "orbit_net._cluster"
+if _ROOT.endswith("_cluster"):
+    _HARNESS, _MEMORY = "actors.durable.harness", "state.memory"
+elif find_spec(f"{_ROOT}.sharded"):
+    _HARNESS, _MEMORY = "sharded.durable.harness", "sharded.stores.memory"
+else:
+    _HARNESS, _MEMORY = "durable.harness", "state.memory"
+ActorCluster = import_module(f"{_ROOT}.{_HARNESS}").ActorCluster
+MemoryStore = import_module(f"{_ROOT}.{_MEMORY}").MemoryStore
+Record = import_module(f"{_ROOT}.state.store").Record
 
 TYPES = {"int": int, "float": float, "Decimal": Decimal, "str": str}
 DEPLOYMENTS = 4

@@ -10,14 +10,14 @@ Each private name also needs a probe in ``tests/base/test_private_attributes.py`
 
 FRAMES = {
     "_base/aio/user_errors.py": "recognises an exception that a signal handler raised",
-    "_actors/durable/encoding/copies.py": "finds the original of dataclasses.replace",
+    "_actors/classes/encoding/copies.py": "finds the original of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "finds the member of a oneof that dataclasses.replace was given",
     "_rpc/sync/threads.py": "detects a finalizer that runs in a starting thread",
 }
 
 PATCHES = {
-    "_actors/durable/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
-    "_actors/durable/encoding/copies.py": "wraps how a class with unknown fields is built and copied",
+    "_actors/classes/encoding/assignments.py": "wraps __setattr__ of a state's dataclasses during a turn",
+    "_actors/classes/encoding/copies.py": "wraps how a class with unknown fields is built and copied",
     "_rpc/client/betterproto_compat.py": "wraps the streaming methods of betterproto's ServiceStub",
     "_tools/cli/encoding.py": "replaces a missing sys.stdout or sys.stderr, in the command line only",
     "grpcio/_install.py": "registers the adapter as the module grpc, on request",
@@ -35,8 +35,8 @@ SOURCE = {}
 """Reads of the program's source code."""
 
 CODE_OBJECTS = {
-    "_actors/durable/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
-    "_actors/durable/encoding/copies.py": "recognises the frame of dataclasses.replace",
+    "_actors/classes/encoding/classes.py": "recognises a dataclass's generated __init__ by its file name",
+    "_actors/classes/encoding/copies.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/classes/replace.py": "recognises the frame of dataclasses.replace",
     "_rpc/codec/merging/google.py": "finds whether protobuf's parser takes a depth",
     "_rpc/codec/parsers.py": "recognises a dataclass's generated __init__ by its file name",
@@ -47,12 +47,12 @@ CODE_OBJECTS = {
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 
 EXCEPTION_TEXTS = {
-    "_actors/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
+    "_actors/sharded/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
     "_operations/etcd/leader_route.py": "recognises an error of etcd's API by its prefix",
-    "_actors/node/configuration/sources.py": "takes the line number from tomllib's error",
+    "_actors/sharded/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_transports/common/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
     "_transports/common/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",
-    "_actors/state/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
+    "_actors/sharded/stores/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
@@ -76,14 +76,14 @@ OBSERVED = {
 """Decisions that depend on when another library calls our code. The probe is ``test_cancelled_work.py``."""
 
 PLACEHOLDERS = {
-    "_actors/durable/schema/upgrade_steps.py": "lets the command state check try upgrade steps on made-up states",
+    "_actors/classes/schema/upgrade_steps.py": "lets the command state check try upgrade steps on made-up states",
 }
 """Calls of the program's own code with made-up arguments."""
 
 OWN_CLASSES = {
     "_base/public.py",
     "_actors/actor_type.py",
-    "_actors/durable/definition.py",
+    "_actors/classes/definition.py",
     "_transports/common/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
     "_rpc/codec/classes/deferred.py",
@@ -138,7 +138,7 @@ REQUIRED = {
     "telemetry/multiprocess.py": {"_at_fork_reinit", "_multiprocess"},
     "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
     # The packages in BOUNDED.
-    "_actors/keyspace/watch_stream.py": {"_unknown_fields"},
+    "_actors/sharded/keyspace/watch_stream.py": {"_unknown_fields"},
     "_transports/common/postgres/connection.py": {"CoreConnection", "_sock"},
     "_transports/transactions/postgres/binding.py": {"_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},

@@ -10,7 +10,7 @@ from decimal import Decimal
 import anyio
 
 from orbit_net._actors.actor_type import name_of
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor, ActorNode, reentrant, transactional
 from orbit_net.directory import StaticNodeResolver

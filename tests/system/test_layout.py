@@ -18,7 +18,13 @@ OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_li
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "core",
-    ["_rpc/http2", "_rpc/codec", "_transports/raft/core", "_transports/transactions/core", "_actors/keyspace/core"],
+    [
+        "_rpc/http2",
+        "_rpc/codec",
+        "_transports/raft/core",
+        "_transports/transactions/core",
+        "_actors/sharded/keyspace/core",
+    ],
 )
 def test_sans_io_modules_use_no_io_clock_randomness_or_logging(core):
     files = sorted((ROOT / core).rglob("*.py"))

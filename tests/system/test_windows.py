@@ -17,7 +17,7 @@ import anyio.lowlevel
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from orbit_net._actors.node.configuration.kinds import FilePath
+from orbit_net._actors.sharded.node.configuration.kinds import FilePath
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._tools.cli.schema.requests import open_input

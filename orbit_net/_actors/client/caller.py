@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from orbit_net._actors.actor_stats import reported
 from orbit_net._actors.actor_type import Marks, is_typed, marks_of, name_of
-from orbit_net._actors.reference import ActorProxy, ActorRef
+from orbit_net._actors.client.reference import ActorProxy, ActorRef
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from uuid import UUID
 
+    from orbit_net._actors.client.invoker import Invoker
     from orbit_net._actors.client.typed_caller import TypedCaller
-    from orbit_net._actors.durable.typed_ref import TypedRef
-    from orbit_net._actors.routing.invoker import Invoker
+    from orbit_net._actors.client.typed_ref import TypedRef
     from orbit_net._transports.streams.settings import LinkSettings
     from orbit_net.model import Invocation, Key, NodeId
 

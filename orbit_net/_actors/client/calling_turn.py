@@ -5,10 +5,10 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Protocol
 
-from orbit_net._actors.durable.turn import Turn
+from orbit_net._actors.classes.turn import Turn
 
 if TYPE_CHECKING:
-    from orbit_net._actors.durable.header import Header
+    from orbit_net._actors.classes.header import Header
     from orbit_net.model import AddressableReference
 
 

@@ -7,15 +7,15 @@ from itertools import count
 from secrets import token_urlsafe
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._actors.durable.encoding.unknown_fields import DroppedFields
-from orbit_net._actors.durable.header import LANES
-from orbit_net._actors.durable.turns.reference import DurableRef
+from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
+from orbit_net._actors.classes.header import LANES
+from orbit_net._actors.client.durable_ref import DurableRef
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from orbit_net._actors.reference import Sender
+    from orbit_net._actors.client.reference import Sender
     from orbit_net._transports.streams.settings import LinkSettings
     from orbit_net.model import AddressableReference
 

@@ -1,1 +1,1 @@
-"""Stores for the state and reminders of durable actors."""
+"""The IDs of stored actors, the protocol of a store, and listing."""

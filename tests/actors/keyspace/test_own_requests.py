@@ -6,10 +6,10 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace import commit_notice
-from orbit_net._actors.state.backend import Rejected
-from orbit_net._actors.state.batching import BatchedStore
-from orbit_net._actors.state.etcd import EtcdBackend, StateKeys
+from orbit_net._actors.sharded.keyspace import commit_notice
+from orbit_net._actors.sharded.stores.backend import Rejected
+from orbit_net._actors.sharded.stores.batching import BatchedStore
+from orbit_net._actors.sharded.stores.etcd import EtcdBackend, StateKeys
 from orbit_net._actors.state.store import Write
 from orbit_net._transports.raft.core.raft import RaftCore
 from orbit_net._transports.raft.running.driver import Driver

@@ -6,7 +6,7 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._actors.node.readiness import Stage
+from orbit_net._actors.sharded.node.readiness import Stage
 from orbit_net._base.aio.backend import current_backend
 from orbit_net.actors import Actor, reentrant
 from orbit_net.client import Channel, Stub

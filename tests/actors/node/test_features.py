@@ -6,7 +6,7 @@ from contextlib import closing
 import anyio
 import pytest
 
-from orbit_net._actors.node.readiness import Stage
+from orbit_net._actors.sharded.node.readiness import Stage
 from orbit_net._transports.common.wal import RecordLog
 from orbit_net._transports.transactions.core.records import Decided
 from orbit_net.client import Channel

@@ -14,8 +14,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.core.commands import encode_request
-from orbit_net._actors.node.readiness import Stage
+from orbit_net._actors.sharded.keyspace.core.commands import encode_request
+from orbit_net._actors.sharded.node.readiness import Stage
 from orbit_net._operations import service as operator_service
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError

@@ -8,7 +8,7 @@ from itertools import product
 import anyio
 import pytest
 
-from orbit_net._actors.keyspace.services import protection
+from orbit_net._actors.sharded.keyspace.services import protection
 from orbit_net._operations import service as operator_service
 from orbit_net._operations.etcd.key_range import bounds, overlaps
 from orbit_net._operations.etcd.member_list import number_of

@@ -9,8 +9,8 @@ import anyio
 import pytest
 
 import orbit_net
-from orbit_net._actors.routing.invoker import Invoker
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.client.invoker import Invoker
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.streams.call_order import Place, PlacedInvocation, placed_invocation
 from orbit_net.actors import Actor, ActorSettings, LinkSettings

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._actors.durable.records import receipts
-from orbit_net._actors.node.backup.file import read_any_backup
-from orbit_net._actors.node.store.record import recorded_identity
-from orbit_net._actors.state.copying import copy
-from orbit_net._actors.state.identity import Identity, read_identity, update_identity
+from orbit_net._actors.classes.records import receipts
+from orbit_net._actors.sharded.node.backup.file import read_any_backup
+from orbit_net._actors.sharded.node.store.record import recorded_identity
+from orbit_net._actors.sharded.stores.copying import copy
+from orbit_net._actors.sharded.stores.identity import Identity, read_identity, update_identity
 from orbit_net._actors.state.store import Due, Write
 from orbit_net._operations import service as operator_service
 from orbit_net.cli import main

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from orbit_net._actors.state.etcd import StateKeys
-from orbit_net._actors.state.etcd_wire import BatchResponse
+from orbit_net._actors.sharded.stores.etcd import StateKeys
+from orbit_net._actors.sharded.stores.etcd_wire import BatchResponse
 from orbit_net._actors.state.store import CommitUnknown, Write
 from orbit_net._rpc.codec.parser_steps import parser_steps
 from orbit_net._rpc.codec.steps import drain

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 import orbit_net.sync
-from orbit_net._actors.node.store.backend import state_keys
+from orbit_net._actors.sharded.node.store.backend import state_keys
 from orbit_net._actors.state.listing import list_actors
 from orbit_net._actors.state.store import MAX_WRITES, Record, Write
 from orbit_net._operations import service as operator_service

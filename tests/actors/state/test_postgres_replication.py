@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._actors.state.postgres_replication import Horizons
+from orbit_net._actors.sharded.stores.postgres_replication import Horizons
 
 WRAP = 2**32
 

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.durable.schema import migration
-from orbit_net._actors.node import schemas
+from orbit_net._actors.classes.schema import migration
+from orbit_net._actors.sharded.node import schemas
 from orbit_net._tools.cli.actors import state_survey
 from orbit_net._tools.cli.failure import RPC_STATUS
 from orbit_net.cli import main

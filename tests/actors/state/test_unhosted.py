@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.node.store import unhosted
-from orbit_net._actors.node.store.backend import state_keys
-from orbit_net._actors.node.store.unhosted import UnhostedTypes, unhosted_types
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.sharded.node.store import unhosted
+from orbit_net._actors.sharded.node.store.backend import state_keys
+from orbit_net._actors.sharded.node.store.unhosted import UnhostedTypes, unhosted_types
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
 from orbit_net.actors import Actor
 from orbit_net.cli import main

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import anyio
 import pytest
 
-from orbit_net._actors.durable.turns.repair import Repair
-from orbit_net._actors.durable.turns.repair_turns import invocation_of
+from orbit_net._actors.classes.repair import Repair
+from orbit_net._actors.sharded.durable.turns.repair_turns import invocation_of
 from orbit_net._operations import service as operator_service
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError

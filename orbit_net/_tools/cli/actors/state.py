@@ -9,10 +9,10 @@ from urllib.parse import unquote
 import anyio
 import typer
 
-from orbit_net._actors.durable.schema.guard import approve
-from orbit_net._actors.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
-from orbit_net._actors.state.copying import copy as copy_records
-from orbit_net._actors.state.identity import ID_FORM, accept_store
+from orbit_net._actors.classes.schema.guard import approve
+from orbit_net._actors.sharded.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
+from orbit_net._actors.sharded.stores.copying import copy as copy_records
+from orbit_net._actors.sharded.stores.identity import ID_FORM, accept_store
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors import state_actors, state_schemas
 from orbit_net._tools.cli.etcd.backup_files import ConfigFile

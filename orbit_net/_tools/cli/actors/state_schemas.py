@@ -29,11 +29,11 @@ import anyio
 import typer
 
 from orbit_net._actors.actor_type import is_typed, name_of
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.schema.deployment import Check, Deployed
-from orbit_net._actors.durable.schema.file import Schemas, read_schemas, with_current, write_schemas
-from orbit_net._actors.durable.schema.history import History
-from orbit_net._actors.durable.schema.schemas import interface_of, schema_of
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.schema.deployment import Check, Deployed
+from orbit_net._actors.classes.schema.file import Schemas, read_schemas, with_current, write_schemas
+from orbit_net._actors.classes.schema.history import History
+from orbit_net._actors.classes.schema.schemas import interface_of, schema_of
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors.state_survey import check_cluster
 from orbit_net._tools.cli.connection import ConnectionOptions

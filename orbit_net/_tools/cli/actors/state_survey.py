@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import unquote
 
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.records.editable import from_editable
-from orbit_net._actors.durable.schema.deployment import Check, Deployed
-from orbit_net._actors.durable.schema.history import decode_history
-from orbit_net._actors.durable.schema.schemas import schema_of
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.records.editable import from_editable
+from orbit_net._actors.classes.schema.deployment import Check, Deployed
+from orbit_net._actors.classes.schema.history import decode_history
+from orbit_net._actors.classes.schema.schemas import schema_of
 from orbit_net._actors.state.listing import LAST
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.strict_json import read_json

@@ -10,9 +10,9 @@ from typing import Annotated, BinaryIO, Final, Self
 
 import typer
 
-from orbit_net._actors.node.backup.actor_records import count_actors
-from orbit_net._actors.node.backup.file import Backup, read_any_backup
-from orbit_net._actors.node.configuration.sources import FILE_VARIABLE
+from orbit_net._actors.sharded.node.backup.actor_records import count_actors
+from orbit_net._actors.sharded.node.backup.file import Backup, read_any_backup
+from orbit_net._actors.sharded.node.configuration.sources import FILE_VARIABLE
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._tools.cli.failure import CommandError

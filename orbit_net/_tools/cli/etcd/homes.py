@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from orbit_net._actors.homes.core import names, shards_of
-from orbit_net._actors.homes.encoding import view_from_proto
+from orbit_net._actors.sharded.homes.core import names, shards_of
+from orbit_net._actors.sharded.homes.encoding import view_from_proto
 from orbit_net._operations.backup.parts import encode_states
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
@@ -21,8 +21,8 @@ from orbit_net.status import Status
 from orbit_net.transactions import Stored
 
 if TYPE_CHECKING:
-    from orbit_net._actors.homes.core import View
-    from orbit_net._actors.node.backup.file import Backup
+    from orbit_net._actors.sharded.homes.core import View
+    from orbit_net._actors.sharded.node.backup.file import Backup
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
     from orbit_net.proto.orbit.node import GetHomesResponse

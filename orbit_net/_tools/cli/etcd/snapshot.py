@@ -8,11 +8,11 @@ from typing import Annotated
 import anyio
 import typer
 
-from orbit_net._actors.node.backup.file import Backup
-from orbit_net._actors.node.backup.recovery import BUMP
-from orbit_net._actors.node.backup.recovery import restore as restore_folder
-from orbit_net._actors.node.backup.revisions import with_bumped_revision
-from orbit_net._actors.node.store.backend import store_kind
+from orbit_net._actors.sharded.node.backup.file import Backup
+from orbit_net._actors.sharded.node.backup.recovery import BUMP
+from orbit_net._actors.sharded.node.backup.recovery import restore as restore_folder
+from orbit_net._actors.sharded.node.backup.revisions import with_bumped_revision
+from orbit_net._actors.sharded.node.store.backend import store_kind
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded

@@ -8,7 +8,7 @@ from decimal import Decimal
 import anyio
 import pytest
 
-from orbit_net._actors.durable.records.reminders import Reminder
+from orbit_net._actors.classes.records.reminders import Reminder
 from orbit_net._actors.state.store import CommitFailed, Write
 from orbit_net.actors import Actor, ActorSettings, transactional
 from orbit_net.errors import InvocationFailed

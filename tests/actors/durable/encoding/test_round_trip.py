@@ -14,11 +14,11 @@ from zoneinfo import ZoneInfo
 import anyio
 import pytest
 
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.encoding.conversion import Mismatch
-from orbit_net._actors.durable.encoding.state import StateCodec
-from orbit_net._actors.durable.encoding.tags import with_tags
-from orbit_net._actors.durable.records.editable import to_editable, validated
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.encoding.state import StateCodec
+from orbit_net._actors.classes.encoding.tags import with_tags
+from orbit_net._actors.classes.records.editable import to_editable, validated
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import InvocationFailed

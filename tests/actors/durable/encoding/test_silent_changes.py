@@ -7,7 +7,7 @@ from enum import IntEnum
 
 import pytest
 
-from orbit_net._actors.durable.encoding.state import StateCodec
+from orbit_net._actors.classes.encoding.state import StateCodec
 from orbit_net.actors import Actor
 from support.wallets import ScriptedStore
 

@@ -16,9 +16,9 @@ from uuid import UUID
 
 import pytest
 
-from orbit_net._actors.durable.encoding.conversion import IGNORE_UNKNOWN, Mismatch, visiting
-from orbit_net._actors.durable.encoding.values import Converters
-from orbit_net._actors.durable.header import read_header
+from orbit_net._actors.classes.encoding.conversion import IGNORE_UNKNOWN, Mismatch, visiting
+from orbit_net._actors.classes.encoding.values import Converters
+from orbit_net._actors.classes.header import read_header
 from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.proto.orbit.shared import NodeIdProto

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_net._actors.durable.header import Header, read_header
-from orbit_net._actors.durable.records.receipts import Receipts, read_receipts
+from orbit_net._actors.classes.header import Header, read_header
+from orbit_net._actors.classes.records.receipts import Receipts, read_receipts
 from orbit_net._transports.streams.failure import classes_of, refusal
 from orbit_net._transports.streams.reply_to import SAVE_IN_DOUBT
 from orbit_net.model import InvocationValue

@@ -7,10 +7,10 @@ import anyio
 import betterproto2
 import pytest
 
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.encoding.classes import stored_names
-from orbit_net._actors.durable.encoding.values import Converters
-from orbit_net._actors.durable.records.editable import validated
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.encoding.classes import stored_names
+from orbit_net._actors.classes.encoding.values import Converters
+from orbit_net._actors.classes.records.editable import validated
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError
 from support.scripted_actors import run, scripted

@@ -12,10 +12,10 @@ from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 import betterproto2
 import pytest
 
-from orbit_net._actors.durable.definition import ActorDefinition
-from orbit_net._actors.durable.schema.history import MAX_BYTES, MAX_SCHEMAS, History
-from orbit_net._actors.durable.schema.rules import RULES, compare
-from orbit_net._actors.durable.schema.schemas import digest, schema_of
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.schema.history import MAX_BYTES, MAX_SCHEMAS, History
+from orbit_net._actors.classes.schema.rules import RULES, compare
+from orbit_net._actors.classes.schema.schemas import digest, schema_of
 from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything

@@ -8,7 +8,7 @@ from typing import ClassVar, Generic, TypeVar
 import anyio
 import pytest
 
-from orbit_net._actors.durable.definition import is_durable
+from orbit_net._actors.classes.definition import is_durable
 from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown
 from orbit_net.actors import Actor, ActorNode, ActorServer, ActorSettings

@@ -6,7 +6,7 @@ from decimal import Decimal
 import anyio
 import pytest
 
-from orbit_net._actors.durable.header import Header
+from orbit_net._actors.classes.header import Header
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown
 from orbit_net._base.aio.gather import gather
 from orbit_net._transports.common.model.message import RELEASE, REMIND, DurableInvocation

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from orbit_net._actors.durable.turn import Turn
-from orbit_net._actors.durable.turns.reference import DurableRef
-from orbit_net._actors.durable.turns.runner import DurableRunner
-from orbit_net._actors.durable.turns.storage import Storage
-from orbit_net._actors.durable.turns.transaction import Transaction
-from orbit_net._actors.durable.turns.turn_context import TurnContext
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.classes.turn import Turn
+from orbit_net._actors.client.durable_ref import DurableRef
+from orbit_net._actors.sharded.durable.turns.runner import DurableRunner
+from orbit_net._actors.sharded.durable.turns.storage import Storage
+from orbit_net._actors.sharded.durable.turns.transaction import Transaction
+from orbit_net._actors.sharded.durable.turns.turn_context import TurnContext
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from support.mutation import Bug
 
 __all__ = ["DURABLE_BUGS", "UNFENCED"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import anyio
 
-from orbit_net._actors.state.memory import MemoryStore
+from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown
 from orbit_net.errors import StorageError
 

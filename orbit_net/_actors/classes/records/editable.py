@@ -1,0 +1,104 @@
+"""Converts an actor's state to a form that an operator can view and edit, and validates the edited state. No I/O.
+
+A *tag* records what a value's JSON does not show, such as its class. A stored record keeps the tags apart from the
+state, in a tree of the same shape. After an edit, that tree would no longer match the state. So in the editable form,
+each value carries its own tag:
+
+- An object whose tag is a class name has that tag in its field ``$type``.
+- Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.
+- An object that has a field ``$value`` of its own would look like such a wrapper. So it is wrapped too, as
+  ``{"$value": object}``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from orbit_net._actors.classes.encoding.attributes import Derived
+from orbit_net._actors.classes.encoding.conversion import Mismatch, within
+from orbit_net._actors.classes.encoding.state import StoredState, stored_json
+from orbit_net._actors.classes.encoding.tags import INLINE, TaggedDict, member_of, tag_of, tags_of, with_tags
+from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._base.strict_json import read_own_json, write_json
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from orbit_net._actors.classes.definition import ActorDefinition
+
+_VALUE: Final = "$value"
+
+
+def to_editable(value: Any) -> Any:
+    """Return the editable form of a JSON value with tags."""
+    if isinstance(value, dict):
+        fields = {name: to_editable(one) for name, one in value.items()}
+        if member := member_of(value):
+            return {INLINE: member, _VALUE: fields}
+        if isinstance(value, TaggedDict):
+            fields = {INLINE: value.tag, **fields}
+        return {_VALUE: fields} if _VALUE in fields else fields
+    plain = [to_editable(one) for one in value] if isinstance(value, (list, tuple)) else value
+    tag = tags_of(()) if isinstance(value, tuple) else tag_of(value)
+    return plain if tag is None else {INLINE: tag, _VALUE: plain}
+
+
+def from_editable(value: Any) -> Any:
+    """Invert :func:`to_editable`, but leave ``$type`` in objects, where decoding accepts it."""
+    tag = None
+    if isinstance(value, dict) and _VALUE in value and value.keys() <= {INLINE, _VALUE}:
+        tag, value = value.get(INLINE), value[_VALUE]
+    if isinstance(value, dict):
+        value = {name: from_editable(one) for name, one in value.items()}
+    elif isinstance(value, list):
+        value = [from_editable(one) for one in value]
+    return with_tags(value, tag)
+
+
+def validated(definition: ActorDefinition, edited: Any, version: int, stored: Any) -> StoredState:
+    """Return an edited state of a schema ``version`` as its class would write it.
+
+    A field that the class lacks cannot be checked, so it is accepted only if the ``stored`` state has it with that
+    value. A field of the state itself may be left out only if its default changes nothing, since a put is easily
+    taken for a patch. Raises :class:`Mismatch`, or the error of an upgrade step.
+    """
+    if version > definition.version:
+        raise Mismatch(
+            f"it has schema version {version}, and the class has only {definition.version}; "
+            f'convert the state, and set "schema" to {definition.version}'
+        )
+    data = definition.upgraded_json(from_editable(edited), version)
+    if version < definition.version:
+        definition.state.completed(data)  # only this sees which values a step has rebuilt
+    codec, unknown, tree = definition.state, UnknownFields(), tags_of(data)
+    given = StoredState(within("state", stored_json, data), "" if tree is None else write_json(tree))
+    state = codec.read(given, unknown)
+    whole = codec.write_derived(Derived(unknown.objects), state, unknown, state)
+    written = read_own_json(whole.text)
+    if unknown.keeps_unknown():
+        known = read_own_json(codec.write_derived(Derived(unknown.objects), state).text)
+        accepted = {*_leaves(known), *_leaves(stored)}
+        for leaf in _leaves(written):
+            if leaf not in accepted:
+                problem = "the class has no such field or value; one that is stored can only be kept or removed"
+                raise Mismatch(problem, f"state{leaf[0]}")
+    if all(isinstance(one, dict) for one in (written, data, stored)):
+        for name, default in written.items():
+            if name not in data and stored.get(name, default) != default:
+                raise Mismatch(
+                    "it is missing, and its stored value would be lost; give the whole state", f"state.{name}"
+                )
+    return whole
+
+
+def _leaves(value: Any, path: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the path and the JSON of each value without parts. Containers may move, so their indexes are left out."""
+    if isinstance(value, dict) and value.keys() - {INLINE}:
+        for name, one in value.items():
+            if name != INLINE:
+                yield from _leaves(one, f"{path}.{name}")
+    elif isinstance(value, list) and value:
+        for index, one in enumerate(value):
+            yield from _leaves(one, f"{path}[{'…' if isinstance(one, (dict, list)) else index}]")
+    else:
+        yield path, "{}" if isinstance(value, dict) else write_json(value)

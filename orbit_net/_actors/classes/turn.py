@@ -1,0 +1,247 @@
+"""One turn of an ``Actor`` on either kind of node: its state object and reminders, before they are saved. No I/O."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from math import ceil
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from orbit_net._actors.classes.encoding.conversion import Mismatch, visiting
+from orbit_net._actors.classes.encoding.parts import attribute_within
+from orbit_net._actors.classes.encoding.state import WorkingState, stored_json
+from orbit_net._actors.classes.encoding.tags import tags_of, with_tags
+from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.classes.records.document import Document
+from orbit_net._actors.classes.records.reminders import Reminder
+from orbit_net._base.strict_json import read_json
+from orbit_net._transports.streams.chain import WaitChain
+from orbit_net._transports.streams.failure import failure_of
+from orbit_net.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+    from contextlib import AbstractContextManager
+    from uuid import UUID
+
+    from orbit_net._actors.classes.definition import ActorDefinition, MethodDefinition
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.streams.chain import WaitingTurn
+    from orbit_net.directory import ActorClaim
+    from orbit_net.model import AddressableReference, Key
+
+_MAX_MILLISECONDS: Final = 1 << 60
+
+
+class Owner(Protocol):
+    """The part of a node that runs one instance of an ``Actor``."""
+
+    reference: AddressableReference
+    definition: ActorDefinition
+
+    def clock(self) -> float:
+        """Return the seconds since the epoch."""
+
+    def proxy(
+        self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
+    ) -> Any:
+        """Return a proxy of another actor."""
+
+
+def tagged(placed: Sequence[Any], named: Mapping[str, Any], tags: str) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Return the JSON values of a call's arguments with the ``tags`` of its header. Raises :class:`Mismatch`."""
+    if not tags:
+        return placed, named
+    try:
+        tree = read_json(tags)
+    except ValueError:
+        raise Mismatch("tags in the header") from None
+    return (placed, with_tags(named, tree)) if named else (with_tags(list(placed), tree), named)
+
+
+def abort_reason(error: BaseException) -> str:
+    """Return why a transaction aborts whose transactional method has raised."""
+    return f"the transaction was aborted: {failure_of('its transactional method', error).description}"
+
+
+class Turn(WaitChain, ABC):
+    """A turn works on its own state object, so dropping it undoes its changes.
+
+    Attributes:
+        document: With the turn's changes, except those to the state object.
+        aborted: Why the turn must not be saved, if a transactional method has failed after a change.
+    """
+
+    __slots__ = ("_state", "aborted", "document", "owner", "unknown")
+
+    def __init__(
+        self, owner: Owner, document: Document, asked: Iterable[WaitingTurn] = (), claim: ActorClaim | None = None
+    ) -> None:
+        super().__init__(owner.reference, asked, claim)
+        self.owner = owner
+        self.document = document
+        self.unknown: UnknownFields | None = None
+        self.aborted = ""
+        self._state: WorkingState | None = None
+
+    @abstractmethod
+    def atomically(self, name: str) -> AbstractContextManager[None]:
+        """Run the transactional method ``name``."""
+
+    @abstractmethod
+    def set_timer(self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None) -> None:
+        """Start a timer once the turn is saved."""
+
+    @abstractmethod
+    def cancel_timer(self, name: str) -> None:
+        """Cancel a timer once the turn is saved."""
+
+    @abstractmethod
+    def deactivate(self) -> None:
+        """Discard the instance once the turn is saved."""
+
+    def _now(self) -> int:
+        return int(self.owner.clock() * 1_000)
+
+    def end(self) -> None:
+        """Mark the turn as finished."""
+        self.over, self.asked = True, ()
+        if self._state is not None:
+            self._state.close()
+
+    def abort(self, name: str, error: BaseException) -> None:
+        """Record that the transactional method ``name`` has raised after a change."""
+        caught = f"the error was caught, but {name} had already made changes"
+        self.aborted = self.aborted or f"{abort_reason(error)}; {caught}"
+
+    def changes(self) -> object:
+        """Return a value that stays equal as long as the turn changes neither its state nor its reminders."""
+        try:
+            state = None if self._state is None else self._state.changed(may_save=False)
+        except Exception:  # noqa: BLE001 - state may be invalid in the middle of a turn, and then counts as changed
+            return object()
+        return state, self.document.state, self.document.reminders
+
+    def decoded(
+        self, method: MethodDefinition, placed: Sequence[Any], named: Mapping[str, Any], *, is_tagged: bool
+    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Convert the JSON values of a call's arguments. Raises :class:`Mismatch`.
+
+        With tags, another version of the class has encoded them, so an unknown field is no misspelling but is kept.
+        """
+        try:
+            return method.decode(placed, named)
+        except Mismatch:
+            if not is_tagged:
+                raise
+            return visiting(self.keep_unknown(), method.decode, placed, named)
+
+    def keep_unknown(self) -> UnknownFields:
+        """Return the turn's unknown fields, to add those of an argument or a result."""
+        if self.unknown is None:
+            self.unknown = UnknownFields()
+            if self._state is not None:
+                self._state.unknown = self.unknown
+        return self.unknown
+
+    @property
+    def state(self) -> Any:
+        """The state object, which is decoded on first use."""
+        return (self._state or self._read_state()).value
+
+    @state.setter
+    def state(self, value: Any) -> None:
+        state = self._state or self._read_state()
+        state.value, state.replaced = value, True
+
+    def _read_state(self) -> WorkingState:
+        self._require_state()
+        definition = self.owner.definition
+        state = self._state = WorkingState(definition.state, self.document.state, self.unknown, definition.newer_fields)
+        self.unknown = state.unknown
+        return state
+
+    def _require_state(self) -> None:
+        if not self.owner.definition.stateful:
+            name = self.owner.definition.actor_class.__name__
+            raise ConfigurationError(
+                f"{name} has no state and no reminders; declare it as 'class {name}(Actor[State])'"
+            )
+
+    def delete(self) -> None:
+        """Delete the state and the reminders. The receipts stay, so that the deletion can be retried safely."""
+        self._require_state()
+        if self._state is not None:
+            self._state.close()
+        self._state = None
+        if self.unknown is not None:
+            self.unknown.clear_objects()
+        self.document = Document(None, {}, self.document.receipts.of_deleted_state(self._now()))
+
+    def finish(self, actor: object | None, *, may_save: bool = True) -> Document:
+        """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
+        if (receipts := self.document.receipts).deleted:
+            self.document = self.document._replace(receipts=receipts.without_expired(self._now()))
+        document, state = self.document, self._state
+        if state is None:
+            return document
+        changed = state.changed(may_save=may_save)
+        if (name := self.kept_attribute(actor)) is not None:
+            raise Mismatch(
+                "it refers to a part of the state, and changes through it in later turns would be lost; "
+                "go through self.state each time, or keep a copy",
+                f"attribute self.{name}",
+            )
+        return document if changed is None else Document(changed, document.reminders, document.receipts)
+
+    def kept_attribute(self, actor: object) -> str | None:
+        """Return the name of an attribute of the actor that refers to a mutable part of this turn's state, or None."""
+        if self._state is None or actor is None or len(vars(actor)) == 1:  # no instance stays, or only its owner
+            return None
+        return attribute_within(actor, self._state.value)
+
+    def may_keep_state(self, actor: object) -> bool:
+        """Return whether an attribute may refer to the state of a turn that has failed. Does not raise."""
+        try:
+            return self.kept_attribute(actor) is not None
+        except Exception:  # noqa: BLE001 - the turn may have put any object into the state
+            return True
+
+    def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
+        """Return the JSON of the arguments of a timer or reminder, and their tags.
+
+        Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
+        """
+        definition = self.owner.definition.method(method)
+
+        def encode(definition: MethodDefinition, *, tuples: bool) -> tuple[str, Any]:
+            placed, _ = visiting(self.unknown, definition.encode, arguments, {})
+            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
+
+        try:
+            definition.parameters.check(arguments, {})
+            if is_saved:
+                with suppress(Mismatch):
+                    return encode(definition.exact, tuples=True)
+            return encode(definition, tuples=False)
+        except (TypeError, Mismatch) as error:
+            raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
+
+    def set_reminder(
+        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, is_relative: bool
+    ) -> None:
+        """Add or replace a reminder. Without ``is_relative``, its first time was given as a date."""
+        self._require_state()
+        given, tags = self._scheduled(method, arguments, is_saved=True)
+        now = self.owner.clock()
+        due = min(ceil((now + after) * 1_000), _MAX_MILLISECONDS)
+        period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)
+        since = int(now * 1_000) if is_relative and period is not None else None
+        reminder = Reminder(method, read_json(given), due, period, since=since, tags=tags)
+        self.document = self.document.with_reminder(name, reminder)
+
+    def cancel_reminder(self, name: str) -> bool:
+        """Remove a reminder, and return whether it existed."""
+        existed = name in self.document.reminders
+        self.document = self.document.with_reminder(name, None)
+        return existed

@@ -1,0 +1,115 @@
+"""The client of a cluster's actors for synchronous code. Its invocations run on the background event loop thread."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any, cast
+
+from orbit_net._actors.client import cluster_client
+from orbit_net._base.public import set_module
+from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from ssl import SSLContext
+    from uuid import UUID
+
+    from orbit_net._actors.state.listing import KeyIterator
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.streams.settings import LinkSettings
+    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.interceptor import Interceptor
+    from orbit_net.model import Int32Key, Key
+    from orbit_net.security import ClusterSecurity
+
+
+class _Blocking:
+    """Has the async methods of ``make(client)`` as blocking ones. A forked process has another client."""
+
+    def __init__(
+        self, bound: LoopBound[cluster_client.ClusterClient], make: Callable[[cluster_client.ClusterClient], Any]
+    ) -> None:
+        self._bound = bound
+        self._make = make
+        self._sample = make(bound.object)  # now, so that invalid arguments raise here
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        found = getattr(self._sample, name)
+        if not callable(found):
+            return found
+
+        def call(*positional: Any, **named: Any) -> Any:
+            thread, client = self._bound.on_loop()
+            return thread.run(partial(getattr(self._make(client), name), *positional, **named))
+
+        return call
+
+    def __repr__(self) -> str:
+        return f"<blocking {self._sample!r}>"
+
+
+@set_module("orbit_net.sync")
+class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
+    """A thread-safe, blocking client of a cluster's actors. Get one from :func:`connect`.
+
+    It opens on first use. One that is used until the program exits need not be closed. After a fork it reconnects.
+    """
+
+    def __init__(self, targets: str | Sequence[str], **options: Any) -> None:
+        self._bound = LoopBound("the cluster client", partial(cluster_client.connect, targets, **options))
+
+    def actor(
+        self,
+        actor_class: type,
+        key: Key | str | int | UUID | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Any:
+        """Return a proxy with the methods of the actor's class, which block instead of being awaited."""
+        return _Blocking(
+            self._bound, lambda client: client.actor(actor_class, key, timeout=timeout, idempotency_key=idempotency_key)
+        )
+
+    def ref(
+        self,
+        actor_type: type | str,
+        key: Key | str | int | UUID | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotent: Sequence[str] = (),
+    ) -> Any:
+        """Return a handle whose ``invoke(method, ...)`` blocks, for a program without the actor's class."""
+        return _Blocking(
+            self._bound, lambda client: client.ref(actor_type, key, timeout=timeout, idempotent=idempotent)
+        )
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> Iterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ClusterClient.keys`."""
+        thread, client = self._bound.on_loop()
+        keys = cast("KeyIterator", client.keys(actor_type, prefix=prefix))
+        return chain.from_iterable(iter(partial(thread.run, keys.next_page), []))
+
+    def __repr__(self) -> str:
+        return f"<sync.ClusterClient of {self._bound.object!r}>"
+
+
+def connect(
+    targets: str | Sequence[str],
+    *,
+    tls: TlsConfig | SSLContext | None = None,
+    security: ClusterSecurity | None = None,
+    interceptors: Sequence[Interceptor[OutgoingCall]] = (),
+    settings: LinkSettings | None = None,
+) -> ClusterClient:
+    """Return a blocking client of a cluster's actors. The arguments are those of :func:`orbit_net.actors.connect`.
+
+    Example::
+
+        with connect("a:7001,b:7002") as cluster:
+            cluster.actor(Wallet, "ann").deposit(Decimal(5))
+    """
+    return ClusterClient(targets, tls=tls, security=security, interceptors=interceptors, settings=settings)

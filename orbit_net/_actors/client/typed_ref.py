@@ -1,0 +1,80 @@
+"""The caller's side of an ``Actor`` on either kind of node: converts arguments and results by their annotations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.encoding import tags
+from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
+from orbit_net._actors.classes.turn import Turn
+from orbit_net._actors.client.reference import ActorRef, arguments_text
+from orbit_net._transports.common.idempotency import check_key
+from orbit_net._transports.streams.chain import calling
+from orbit_net.errors import ConfigurationError, DecodeError
+
+if TYPE_CHECKING:
+    import inspect
+
+    from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
+    from orbit_net._actors.client.reference import Sender
+    from orbit_net.model import AddressableReference
+
+
+class TypedRef(ActorRef):
+    """A handle of an ``Actor``. :meth:`invoke` takes JSON values, and a proxy takes the annotated types.
+
+    ``dropped`` gets the unknown fields of results outside a turn.
+    """
+
+    __slots__ = ("_definition", "_dropped", "_key")
+
+    def __init__(
+        self, sender: Sender, actor_class: type, reference: AddressableReference, dropped: DroppedFields, **options: Any
+    ) -> None:
+        self._definition = ActorDefinition.of(actor_class)
+        super().__init__(sender, reference, **options)
+        self._dropped = dropped
+        self._key = ""
+
+    def use_key(self, key: object) -> None:
+        """Send an idempotency key with each call."""
+        if not self._definition.stateful:
+            name = self.reference.addressable_type
+            raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
+        self._key = check_key(key)
+
+    async def carry(
+        self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
+    ) -> Any:
+        """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
+        value = self._parsed(method, await self._send(method, given, signature))
+        if signature is None:
+            return value
+        turn = calling.get()
+        keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
+        try:
+            return self._definition.method(method).decode_result(value, keeper)
+        except Mismatch as error:
+            raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
+
+    def _dropping(self) -> Visitor:
+        return self._dropped
+
+    def _encoded(self, method: str, given: Any, turn: Turn | None) -> tuple[Any, str]:
+        """Return the JSON value of typed arguments, and the ``tags`` of their header."""
+        definition, before = self._definition.method(method), tags.latest[0]
+        is_named = isinstance(given, dict)
+        arguments = ((), given) if is_named else (given, {})
+        try:
+            if turn is None and self._dropped.unreported:
+                given = visiting(self._dropped, definition.encode, *arguments)[is_named]
+            elif turn is None or turn.unknown is None:
+                given = definition.encode(*arguments)[is_named]
+            else:
+                given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
+            if tags.latest[0] is not before and (tree := tags.tags_of(given, tuples=False)) is not None:
+                return given, arguments_text(method, tree)
+        except Mismatch as error:
+            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
+        return given, "null" if definition.has_classes or definition.returns_classes else ""

@@ -1,0 +1,1 @@
+"""Actors that are spread over the nodes of a cluster, as an ``OrbitNode`` or an ``ActorNode`` runs them."""
