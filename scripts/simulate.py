@@ -5,7 +5,14 @@ from importlib import import_module
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-PACKAGES = {"raft": "raft", "tx": "transactions", "replicas": "replicas", "group": "group", "actors": "actors"}
+PACKAGES = {
+    "raft": "raft",
+    "tx": "transactions",
+    "replicas": "replicas",
+    "group": "group",
+    "calls": "calls",
+    "actors": "actors",
+}
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in PACKAGES:

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.state.ids import actor_of
+from orbit_net._actors.state.ids import actor_of, id_of
 from orbit_net._actors.state.listing import MAX_PAGE, list_actors
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.strict_json import read_json
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.proto.orbit.node import (
+    AcceptSchemaRequest,
+    AcceptSchemaResponse,
     CheckSchemaRequest,
     CheckSchemaResponse,
     GetStateRequest,
@@ -26,6 +28,8 @@ from orbit_net.proto.orbit.node import (
     ListedActor,
     MigrateStateRequest,
     MigrateStateResponse,
+    ReadStatesRequest,
+    ReadStatesResponse,
     RepairStateRequest,
     RepairStateResponse,
 )
@@ -33,11 +37,12 @@ from orbit_net.proto.orbit.node.services import StateServiceBase
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
-    from orbit_net._actors.state.store import StateStore
+    from orbit_net._actors.state.listing import Listed
+    from orbit_net._actors.state.store import Record, StateStore
     from orbit_net.model import AddressableReference, NodeId
 
 _log: Final = logging.getLogger("orbit_net.node")
@@ -89,26 +94,35 @@ class StateService(StateServiceBase):
 
     async def list_actors(self, request: ListActorsRequest) -> ListActorsResponse:
         """Return a page of actors."""
-        store, limit = self._store(), min(request.page_size or MAX_PAGE, MAX_PAGE)
+        self._check_reader()
+        limit = min(request.page_size or MAX_PAGE, MAX_PAGE)
         if request.prefix and not request.type:
             raise GRPCError(Status.INVALID_ARGUMENT, "a key prefix needs an actor type")
         if len(request.type) + len(request.prefix) > MAX_ID:  # no ID starts with this, and escaping it takes seconds
             return ListActorsResponse()
         with reading():
-            if await self._keeper.is_unused():
-                return ListActorsResponse()
-            found, after = await list_actors(store, request.type, request.prefix, request.page_token, limit)
+            found, after = await self._list(request.type, request.prefix, request.page_token, limit)
         actors = [ListedActor(id=one.actor, version=one.version, size=one.size, due=one.due) for one in found]
         return ListActorsResponse(actors=actors, next_page_token=after)
 
+    def _check_reader(self) -> None:
+        self._store()
+
+    async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
+        if await self._keeper.is_unused():
+            return [], ""
+        return await list_actors(self._keeper.store(), actor_type, prefix, after, limit)
+
+    async def _load(self, reference: AddressableReference) -> Record | None:
+        return None if await self._keeper.is_unused() else await self._keeper.store().load(id_of(reference))
+
     async def get_state(self, request: GetStateRequest) -> GetStateResponse:
         """Return an actor's record, which may be a tombstone."""
-        store = self._store()
-        _reference(request.id)
+        store, reference = self._store(), _reference(request.id)
         from orbit_net._actors.classes.records.inspection import describe  # noqa: PLC0415 - see the class
 
         with reading():
-            record = None if await self._keeper.is_unused() else await store.load(request.id)
+            record = await self._load(reference)
             if record is None:
                 raise GRPCError(Status.NOT_FOUND, f"{request.id} has no stored state or reminders")
             return GetStateResponse(version=record.version, json=await describe(store, record))
@@ -161,6 +175,22 @@ class StateService(StateServiceBase):
             if found.record is None and await schema_guard.has_actors(store, name):
                 return CheckSchemaResponse(warnings=[f"{name} has stored actors, but no node has recorded its schema"])
         return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
+
+    async def accept_schema(self, request: AcceptSchemaRequest) -> AcceptSchemaResponse:
+        """Record the approval of a change."""
+        store, name = self._store(), _type(request.type)
+        from orbit_net._actors.classes.schema.guard import approve  # noqa: PLC0415 - see the class
+
+        with reading(), _recorded():
+            if await self._keeper.is_unused() or not await approve(store, name, request.code):
+                raise GRPCError(Status.NOT_FOUND, f"there is no recorded schema of {name:.200}")
+        _log.warning("an operator at %s has accepted a change of %r", current_call().peer, name)
+        return AcceptSchemaResponse()
+
+    async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
+        """Refuse, because a store has no instants."""
+        raise GRPCError(Status.UNIMPLEMENTED, "an OrbitNode has no scan() or watch(): use keys(), and call the actors")
+        yield  # type: ignore[unreachable]
 
     async def _deployed(self, store: StateStore, name: str) -> str:
         """Return the facts for a check in the command, since only that can run the new upgrade steps."""

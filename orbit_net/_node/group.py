@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from functools import cached_property
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
@@ -24,16 +23,15 @@ from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping
+    from collections.abc import Callable, Coroutine, Iterable
     from pathlib import Path
 
     from orbit_net._node.settings import PartSettings
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.replication import Execute
+    from orbit_net._transports.common.replication import EvaluationTask, Execute
     from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.raft import IncrementalStateMachine, StateMachine
     from orbit_net.security import ClusterSecurity
-    from orbit_net.transactions import Behaviour, PostgresParticipant
 
 _PAUSE: Final = 0.1
 """Seconds between two requests to a peer that has not confirmed."""
@@ -53,11 +51,12 @@ class GroupMember(MemberDuties):
         state_machine: StateMachine | IncrementalStateMachine | None,
         security: ClusterSecurity | None,
         client: ClaimClient,
-        participants: Mapping[str, Behaviour | PostgresParticipant],
+        execute: Execute,
+        evaluation_task: EvaluationTask | None,
         settings: PartSettings,
     ) -> None:
         self.transport_config = settings.transport
-        self._topology, self._client, self._participants = topology, client, participants
+        self._topology, self._client = topology, client
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
         self.node = RaftNode(
@@ -69,7 +68,8 @@ class GroupMember(MemberDuties):
             handlers=(),
             random=Random(),
             security=security,
-            execute=lambda request, read: self._executor(request, read),
+            execute=execute,
+            evaluation_task=evaluation_task,
         )
         self.raft: RaftConsensus = ConsensusView(self.node)
         super().__init__(self.raft)
@@ -78,13 +78,6 @@ class GroupMember(MemberDuties):
         self.node.checks_members = False  # _watch reports each difference, by the name of the node's argument
         if self._is_lone:
             self.node.witnesses = topology.addresses
-
-    @cached_property
-    def _executor(self) -> Execute:
-        """The rules of transactions. A leader that runs none still gets the requests of its peers."""
-        from orbit_net._node.replication import executor_of  # noqa: PLC0415 - only if used
-
-        return executor_of(self._topology, self._participants)
 
     @property
     def _has_log(self) -> bool:

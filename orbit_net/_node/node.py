@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 import anyio
 import anyio.lowlevel
 
+from orbit_net._actors.replicated.access import ActorAccess
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.failing_loops import checkpoint_failures
-from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
+from orbit_net._base.aio.lifecycle import close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
@@ -24,6 +25,7 @@ from orbit_net._node.folder import DataFolder
 from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
+from orbit_net._node.requests import Requests
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.settings import read_settings
 from orbit_net._node.topology import ONLY_VOTERS, read_topology
@@ -42,21 +44,27 @@ if TYPE_CHECKING:
     from os import PathLike
     from types import TracebackType
 
+    from orbit_net._actors.replicated.engine import GroupActors
+    from orbit_net._actors.replicated.states import GroupStates
+    from orbit_net._base.validation import Timeout
+    from orbit_net._node.actors import NodeActors
     from orbit_net._node.backup import NodeBackup
     from orbit_net._node.group import GroupMember
     from orbit_net._node.replication import Replication
     from orbit_net._transports.common.feature_settings import ParticipantConfig, RaftConfig, TransactionConfig
     from orbit_net._transports.common.replication import Group
     from orbit_net._transports.transactions.claims.agreement import Agreement
+    from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net.client import TransportConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import NodeId
+    from orbit_net.model import AddressableReference, NodeId
     from orbit_net.proto.orbit.shared import InvocationRequestProto
     from orbit_net.raft import IncrementalStateMachine, RaftConsensus, StateMachine
     from orbit_net.server import ServerSettings, ServerStream
     from orbit_net.transactions import Behaviour, PostgresParticipant, TransactionId, TransactionNode
 
 _READINESS: Final = "readiness"
+_ADMISSION_CHECK: Final = 0.01
 _LOG_CHECK: Final = 0.25
 """Seconds between two checks whether the shared log is reachable, as between the attempts to reach it."""
 
@@ -64,11 +72,11 @@ _log: Final = logging.getLogger("orbit_net.node")
 
 
 @set_module("orbit_net.node")
-class EmbeddedNode(Openable):
-    """Transactions, Raft, invocation streams and health checks on one port, inside your program.
+class EmbeddedNode(ActorAccess):
+    """Actors, transactions, Raft, invocation streams and health checks on one port, inside your program.
 
     It runs only the parts that you pass arguments for. Unlike the nodes of an :class:`OrbitNode` cluster, its peers may
-    be different programs, and it has no actor classes. The ``orbit-net`` command shows and changes its cluster.
+    be different programs. The ``orbit-net`` command shows and changes its cluster.
 
     Entering the context returns once the node is listening. Leaving it hands over the Raft leadership and gives open
     calls 30 s, which a block that has raised or is cancelled does not wait for. If a log or the state machine fails,
@@ -81,6 +89,9 @@ class EmbeddedNode(Openable):
         name: This node's name.
         peers: The ``host:port`` of each node by name, including this one.
         data: This node's own folder, on a durable disk.
+        actors: The :class:`~orbit_net.actors.Actor` classes whose states the ``voters`` replicate, or a dict of those
+            and their factories. The leader runs each call in one step. Any process can call them through ``connect``.
+        reminder_timeout: The seconds after which the method of a reminder is cancelled, to be tried again later.
         shared_log: In place of ``data``, the connection string of a PostgreSQL database. Several workers may then run
             this node, on one port. They have no ``state_machine``, and can host only a ``PostgresParticipant``. They
             also start while the database is down.
@@ -91,8 +102,9 @@ class EmbeddedNode(Openable):
             Without this argument, a node without peers hosts all its participants.
         state_machine: Makes the ``voters`` a Raft group that replicates it. Each of them accepts writes and reads.
             They found the group once all are up with empty logs. A later node waits for ``raft.add_node``.
-        voters: The peers that have a ``state_machine`` or replicated participants, if not all do.
-        invoke: Runs each invocation that arrives on a stream, as for :class:`~orbit_net.actors.OrbitConnectionService`.
+        voters: The peers that have ``actors``, a ``state_machine`` or replicated participants, if not all do.
+        invoke: Runs each invocation that arrives on a stream, unless its type is in ``actors``. See
+            :class:`~orbit_net.actors.OrbitConnectionService`.
         security: TLS, and the authentication of the peers. A client then needs a certificate or the secret to invoke,
             unless ``authenticate`` or ``security.authorize`` decides. Without ``authenticate`` or required client
             certificates, your own services need ``server.add_service(service, public=True)``.
@@ -123,6 +135,8 @@ class EmbeddedNode(Openable):
         peers: Mapping[str, str],
         *,
         data: str | PathLike[str] | None = None,
+        actors: Collection[type] | Mapping[type, Callable[[AddressableReference], object] | None] | None = None,
+        reminder_timeout: Timeout = 60.0,
         shared_log: str | None = None,
         participants: Mapping[str, Behaviour | PostgresParticipant | None] | None = None,
         hosts: Mapping[str, str | Collection[str]] | None = None,
@@ -145,7 +159,7 @@ class EmbeddedNode(Openable):
         instance("listen", listen, str)
         instance("replaces", replaces, str)
         has_transactions = participants is not None or hosts is not None or shared_log is not None
-        has_machine = state_machine is not None
+        has_machine = state_machine is not None or actors is not None
         self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_machine=has_machine)
         has_raft = has_machine or bool(topology.replicated_types)
         if shared_log is not None and topology.replicated_types:
@@ -169,11 +183,13 @@ class EmbeddedNode(Openable):
         )
         self._folder = storage if isinstance(storage, DataFolder) else None
         self._has_shared_log = shared_log is not None
+        self._tasks = TaskOwner("a node")
+        self._actors = None if actors is None else self._new_actors(actors, reminder_timeout)
+        self._states: GroupStates | None = None
         self._is_only_replicating = not (has_machine or topology.hosted_types)
         self._listen = listen or peers[name]
         self._needs_loopback = not (is_secured(security) or authenticate is not None or insecure)
         self._client = ClaimClient(topology, channels_for(topology.own, security))
-        self._tasks = TaskOwner("a node")
         self._is_interrupted = False
         self._failure: OrbitError | None = None
         self._transactions: TransactionNode | None = None
@@ -192,15 +208,24 @@ class EmbeddedNode(Openable):
         if has_raft:
             self._group = self._new_member(state_machine, security)
             services.append(self._group.service)
+            if actors is not None or topology.replicated_types:
+                self._states = self._new_states(self._group)
         if storage is not None and has_transactions:
             self._add_transactions(storage, security, replaces)
             services.append(self.transactions.service)
         elif isinstance(storage, DataFolder):
             members = tuple if self._group is None else self._group.system.members
             services.append(ClaimService(topology, lambda: storage.transactions / "votes", security, members=members))
-        if invoke is not None:
+        if self._actors is not None and self._states is not None:
+            services.append(self._actors.assemble(self._states, self._check_open, invoke, security))
+        elif invoke is not None:
             services.append(self._connection_service(invoke, security))
-        self._operator = EmbeddedOperatorService(topology, security, self._transactions, self._group, self._is_ready)
+        engine = None if self._actors is None else self._actors.engine
+        self._operator = EmbeddedOperatorService(
+            topology, security, self._transactions, self._group, engine, self._is_ready
+        )
+        if self._states is not None:
+            services.append(self._state_service(self._states, engine))
         services.append(BackupService(topology, self._operator, self._new_backup))
         self.server = NodeServer(
             services,
@@ -213,6 +238,25 @@ class EmbeddedNode(Openable):
             insecure=insecure,
         )
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
+
+    def _new_actors(self, actors: object, reminder_timeout: Timeout) -> NodeActors:
+        from orbit_net._node.actors import NodeActors  # noqa: PLC0415 - only if used
+
+        return NodeActors(actors, reminder_timeout, self._topology, self._tasks)
+
+    def _new_states(self, group: GroupMember) -> GroupStates:
+        from orbit_net._actors.replicated.states import GroupStates  # noqa: PLC0415 - only if used
+
+        return GroupStates(group.node, group.system, self._replicated_actors)
+
+    def _replicated_actors(self) -> ReplicatedActors | None:
+        return None if self._replication is None else self._replication.decisions.actors
+
+    def _state_service(self, states: GroupStates, engine: GroupActors | None) -> object:
+        from orbit_net._actors.replicated.state_service import GroupStateService  # noqa: PLC0415 - only if used
+
+        operator = self._operator
+        return GroupStateService(states, engine, partial(operator.check, changes=True), operator.check_reader)
 
     def _add_transactions(
         self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None
@@ -242,8 +286,17 @@ class EmbeddedNode(Openable):
         from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
 
         assert self._folder is not None
+        calls, worker = (None, None) if self._actors is None else (self._actors.execute, self._actors.worker)
+        requests = Requests(self._topology, self._participants, calls)
         return GroupMember(
-            self._topology, self._folder.raft, machine, security, self._client, self._participants, self._settings
+            self._topology,
+            self._folder.raft,
+            machine,
+            security,
+            self._client,
+            requests.execute,
+            worker,
+            self._settings,
         )
 
     def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
@@ -256,6 +309,19 @@ class EmbeddedNode(Openable):
 
         transactions = self._transactions, self._agreement, self._replication
         return NodeBackup(self._topology, self._folder, *transactions, self._group, self._lone_group)
+
+    def _engine(self) -> GroupActors:
+        if self._actors is None:
+            raise ConfigurationError(f"{self._topology.own} runs no actor classes: pass actors=, or use connect()")
+        return self._actors.engine
+
+    def _open_states(self) -> GroupStates:
+        self._check_open()
+        if self._states is None:
+            raise ConfigurationError(
+                f"{self._topology.own} has no actor class or replicated participant: pass actors=, or use connect()"
+            )
+        return self._states
 
     @property
     def transactions(self) -> TransactionNode:
@@ -299,8 +365,9 @@ class EmbeddedNode(Openable):
             await self.aclose()
             if self._folder is not None and _is_locked(error):
                 raise StorageError(
-                    f"{self._folder.path} is in use by another process or node. For a web server with several workers, "
-                    "pass shared_log= in place of data=. With a state_machine or built-in participants, run one worker"
+                    f"{self._folder.path} is in use by another process or node. With actors, run the node in a process "
+                    "of its own, and connect() in a web server's workers. Otherwise, for several workers, pass "
+                    "shared_log= in place of data=. With a state_machine or built-in participants, run one worker"
                 ) from error
             raise
         self._start_tasks()
@@ -318,9 +385,15 @@ class EmbeddedNode(Openable):
             await self._replication.placement.check()
         if self._group is not None:
             await self._group.open()
+        if self._folder is not None and self._actors is not None:
+            await run_to_completion(self._actors.record_in, self._folder)
 
     def _check_folder(self, folder: DataFolder) -> None:
         folder.check(has_logs=self._transactions is not None or self._group is not None)
+        if self._transactions is not None or self._actors is not None:
+            from orbit_net._node.type_kinds import check_kinds  # noqa: PLC0415 - only if used
+
+            check_kinds(self._topology, () if self._actors is None else self._actors.classes, folder)
         if self._transactions is not None:
             from orbit_net._node.renamed_types import check_not_renamed  # noqa: PLC0415 - only if used
 
@@ -349,6 +422,8 @@ class EmbeddedNode(Openable):
             self._tasks.start_soon(self._stop_on_failure, self._group.run)
         if self._replication is not None:
             self._start_replication(self._replication)
+        if self._actors is not None:
+            self._tasks.start_soon(self._stop_on_failure, self._actors.engine.admit)
         if self._group is None and not self._has_shared_log:
             self.health.set(_READINESS, ServingStatus.SERVING)
         else:
@@ -407,9 +482,16 @@ class EmbeddedNode(Openable):
             await self._group.wait_caught_up()
             if self._replication is not None and self._is_only_replicating:
                 await self._replication.placement.wait_serving()
+            if self._actors is not None:
+                await self._wait_for_actors(self._actors.engine)
         elif self._has_shared_log:
             await self._wait_for_log(is_reachable=True)
         self.health.set(_READINESS, ServingStatus.SERVING)
+
+    async def _wait_for_actors(self, actors: GroupActors) -> None:
+        while not actors.is_admitted:
+            self._check_running()
+            await anyio.sleep(_ADMISSION_CHECK)
 
     async def _follow_readiness(self) -> None:
         with suppress(OrbitError):  # a part has stopped, which another task reports
@@ -508,7 +590,7 @@ def _storage_of(
     if not isinstance(shared_log, str):
         raise invalid_argument("shared_log", shared_log, "a PostgreSQL connection string", secret=True)
     if has_raft:
-        raise ConfigurationError("a state_machine needs data= and a single worker: omit shared_log")
+        raise ConfigurationError("actors and a state_machine need data= and a single worker: omit shared_log")
     if data is not None or replaces:
         raise ConfigurationError("a node with shared_log has no folder: omit data and replaces")
     return shared_log

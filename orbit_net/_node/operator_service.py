@@ -18,6 +18,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._node.group import GroupMember
     from orbit_net._node.group_services import GroupServices
     from orbit_net._node.topology import Topology
@@ -55,6 +56,7 @@ class EmbeddedOperatorService(CommonOperatorService):
         security: ClusterSecurity | None,
         transactions: TransactionNode | None,
         group: GroupMember | None,
+        actors: GroupActors | None,
         is_ready: Callable[[], bool],
     ) -> None:
         self.members = Members(topology, group)
@@ -65,6 +67,7 @@ class EmbeddedOperatorService(CommonOperatorService):
         self.is_stopping = False
         self._topology = topology
         self._transactions = transactions
+        self._actors = actors
         self._is_ready = is_ready
         self._tasks = TaskOwner("a node's operator service")
         self._meter: TrafficMeter | None = None
@@ -123,6 +126,8 @@ class EmbeddedOperatorService(CommonOperatorService):
         if self.is_stopping:
             return _STOPPING
         if self.placement is not None and (reason := self.placement.why_not_serving) is not None:
+            return reason
+        if self._actors is not None and (reason := self._actors.obstacle) is not None:
             return reason
         if self.group_services is not None:
             return self.group_services.why_not_ready()

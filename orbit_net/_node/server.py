@@ -37,10 +37,14 @@ if TYPE_CHECKING:
 
 GRACE: Final = 30.0
 """Seconds for the open calls before a stop, as in ``Server.serve``."""
-_OF_OPERATORS: Final = ("/orbit.node.HomesService/", "/orbit.node.OperatorService/")
+_OF_OPERATORS: Final = ("/orbit.node.HomesService/", "/orbit.node.OperatorService/", "/orbit.node.StateService/")
 """The services of the command line, apart from those of etcd's API."""
-_OUTCOME: Final = "/orbit.transactions.TransactionService/GetTransactionStatus"
-"""The method of the peers that the command line also calls."""
+_SHARED: Final = (
+    "/orbit.transactions.TransactionService/GetTransactionStatus",
+    "/orbit.node.StateService/ListActors",
+    "/orbit.node.StateService/ReadStates",
+)
+"""The methods that the command line shares with peers or clients. Each checks its callers."""
 
 
 class NodeServer(Server):
@@ -143,7 +147,7 @@ class NodeServer(Server):
         await proceed(call)
 
     def _is_of_operators(self, method: str) -> bool:
-        return method in self._etcd_methods or method.startswith(_OF_OPERATORS)
+        return method in self._etcd_methods or (method.startswith(_OF_OPERATORS) and method not in _SHARED)
 
     def _client_gate(
         self, own: NodeId, security: ClusterSecurity, authenticate: Interceptor[Call] | None
@@ -173,7 +177,7 @@ class NodeServer(Server):
         await proceed(call)
 
     def _needs_credentials(self, call: Call) -> bool:
-        if call.method == _OUTCOME or self._is_of_operators(call.method):
+        if call.method in _SHARED or self._is_of_operators(call.method):
             return not self._operator.is_operator(call.peer)
         return call.method.startswith("/orbit.") and is_essential(call.method)
 

@@ -91,7 +91,8 @@ def _check_voter(name: str, replicated: tuple[str, ...], *, is_voter: bool, has_
     if is_voter is not (has_machine or bool(replicated)):
         remedy = "pass state_machine, or drop it from voters" if is_voter else "add it to voters, or omit state_machine"
         raise ConfigurationError(
-            f"{name} must have a state machine or replicated participants if it is a voter, and only then: {remedy}"
+            f"{name} must have a state machine or replicated participants if it is a voter, and only then: {remedy}. "
+            "actors= counts as a state machine"
         )
 
 

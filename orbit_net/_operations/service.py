@@ -11,6 +11,7 @@ from grpclib.exceptions import GRPCError
 from orbit_net._operations.clock_check import CALLER_TIME, clock_warnings
 from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
+from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node.services import OperatorServiceBase
 from orbit_net.security import MemberGate
 from orbit_net.server import current_call
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from orbit_net._operations.transactions import OpenTransactions
-    from orbit_net.model import NodeId
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import (
         ChangeGroupRequest,
@@ -81,6 +81,14 @@ class CommonOperatorService(OperatorServiceBase):
         if not self.is_operator(peer):
             reason = f"this operation requires {operator_requirement(self._security, peer)}"
             raise self._gate.refusal(peer, reason)
+
+    def check_reader(self) -> None:
+        """Raise PERMISSION_DENIED unless the caller may read the states of all actors, without their methods."""
+        call = current_call()
+        check_authorized(self._gate, call)
+        if not (self.is_operator(call.peer) or isinstance(call.peer.identity, NodeId) or self._gate.authorizes):
+            reason = "reading all states needs an operator, the cluster's secret, or the consent of security.authorize"
+            raise self._gate.refusal(call.peer, reason)
 
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""

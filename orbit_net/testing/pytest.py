@@ -113,7 +113,8 @@ def actor_cluster(_orbit_net_opener: Opener, virtual_time: None) -> Callable[...
 
     The result has ``actor(cls, key)`` for proxies and ``await restart(*classes, downtime=0)``, which keeps only the
     stored state, and deploys ``classes`` over it if any are given. The options are ``factories``, a dict from class to
-    factory, and ``settings``. It is closed after the test.
+    factory, and ``settings``. With ``group=True``, it runs them as an ``EmbeddedNode`` does, and takes no
+    ``settings``. It is closed after the test.
     """
     return partial(_open_cluster, _orbit_net_opener)
 
@@ -135,8 +136,8 @@ def _actor_cluster_with_own_clock(_orbit_net_opener: Opener, request: pytest.Fix
         yield partial(_open_cluster, _orbit_net_opener)
 
 
-async def _open_cluster(opener: Opener, /, *classes: type, **options: Any) -> Any:
-    return await opener(testing.ActorCluster(classes, **options))
+async def _open_cluster(opener: Opener, /, *classes: type, group: bool = False, **options: Any) -> Any:
+    return await opener((testing.ActorGroup if group else testing.ActorCluster)(classes, **options))
 
 
 @contextmanager

@@ -114,9 +114,9 @@ mutants: .venv-full/installed ## check that the simulations and crash tests find
 sim-raft: LENGTH = --steps $(or $(STEPS),$(call pick,500000,1000000))
 sim-tx: LENGTH = --runs $(or $(RUNS),50)
 sim-replicas: LENGTH = --runs $(or $(RUNS),50)
-sim-group: LENGTH = --runs $(or $(RUNS),40)
+sim-group sim-calls: LENGTH = --runs $(or $(RUNS),40)
 sim-actors: LENGTH = --runs $(or $(RUNS),6)
-sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx, replicas, group or actors (RUNS=n) under faults: SEED=n or SEED=fresh
+sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx, replicas, group, calls or actors (RUNS=n) under faults: SEED=n or SEED=fresh
 	$(BIN)/python scripts/simulate.py $* --seed $(SEED) $(LENGTH)
 
 wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n

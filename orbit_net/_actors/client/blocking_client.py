@@ -51,6 +51,12 @@ class _Blocking:
         return f"<blocking {self._sample!r}>"
 
 
+def _blocking(run: Callable[[Any], bool], states: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield from a ``StateIterator``, which needs the event loop only for each page."""
+    while states.has_rows or run(states.fill):
+        yield states.take()
+
+
 @set_module("orbit_net.sync")
 class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
     """A thread-safe, blocking client of a cluster's actors. Get one from :func:`connect`.
@@ -92,6 +98,16 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
         thread, client = self._bound.on_loop()
         keys = cast("KeyIterator", client.keys(actor_type, prefix=prefix))
         return chain.from_iterable(iter(partial(thread.run, keys.next_page), []))
+
+    def scan(self, actor_type: type | str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+        """Iterate over a type's keys and states at one instant; see :meth:`orbit_net.actors.ClusterClient.scan`."""
+        thread, client = self._bound.on_loop()
+        return _blocking(thread.run, client.scan(cast("Any", actor_type), prefix=prefix))
+
+    def watch(self, actor_type: type | str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+        """Iterate over the states of a type and their changes; see :meth:`orbit_net.actors.ClusterClient.watch`."""
+        thread, client = self._bound.on_loop()
+        return _blocking(thread.run, client.watch(cast("Any", actor_type), prefix=prefix))
 
     def __repr__(self) -> str:
         return f"<sync.ClusterClient of {self._bound.object!r}>"

@@ -13,18 +13,21 @@ is still starting therefore succeeds once that node has joined.
 from __future__ import annotations
 
 from contextvars import Context
+from functools import partial
 from random import Random
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
 
 import anyio
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.client.invoker import Invoker
+from orbit_net._actors.client.remote_states import RemoteStates
+from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.lifecycle import Openable, opening
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
@@ -50,6 +53,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
+    from orbit_net._actors.classes.actor import Actor as Stateful
     from orbit_net._actors.client.reference import ActorRef
     from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net._transports.streams.call_order import Line, Route
@@ -61,6 +65,7 @@ if TYPE_CHECKING:
     from orbit_net.security import ClusterSecurity
 
 Actor = TypeVar("Actor")
+State = TypeVar("State")
 
 _CACHED_OWNERS: Final = 100_000
 _PROBE_PAUSE: Final = 2.0
@@ -241,6 +246,7 @@ class _ClientCaller(Caller):
         )
         invoker.use(gateways, credentials, self._tasks)
         self._gateways = invoker
+        self.states = RemoteStates(channels, lambda: invoker.targets, lambda: self._tasks.running)
 
     def _class_named(self, name: str) -> None:
         return None
@@ -269,7 +275,7 @@ class _ClientCaller(Caller):
     async def _aclose(self) -> None:
         self._invoker.stop()
         self._links.close()
-        await self._tasks.close()
+        await close_in_turn(self._tasks.close, self.states.aclose)
 
     async def list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
         """Return a page of stored actors from the first node that can serve it."""
@@ -338,10 +344,39 @@ class ClusterClient(Openable):
     def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
         """Iterate over the keys of the stored actors of a type; see :meth:`ActorNode.keys`.
 
-        On a secured cluster this needs an operator's rights. Iterating raises :class:`RpcError`.
+        On a secured cluster this needs more than a user's token. Iterating raises :class:`RpcError`.
         """
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
         return KeyIterator(self._node.list_ids, name, prefix)
+
+    @overload
+    def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over the keys and the states of a type at one instant; see :meth:`orbit_net.node.EmbeddedNode.scan`.
+
+        Iterating raises :class:`RpcError` if its node is lost, or is an ``OrbitNode``.
+        """
+        return StateIterator(partial(self._node.states.open, watch=False), actor_type, prefix)
+
+    @overload
+    def watch(
+        self, actor_type: type[Stateful[State]], *, prefix: str = ""
+    ) -> AsyncIterator[tuple[Any, State | None]]: ...
+
+    @overload
+    def watch(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def watch(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over the states of a type, and then their changes; see :meth:`orbit_net.node.EmbeddedNode.watch`.
+
+        If its node is lost, it continues on another, and waits while none responds.
+        """
+        states = self._node.states
+        return StateIterator(partial(states.open, watch=True), actor_type, prefix, states.resumes)
 
     def __repr__(self) -> str:
         return f"<ClusterClient of {self._count} nodes>"

@@ -133,6 +133,11 @@ class KeyIterator:
         while not actors and self._after is not None:
             actors, after = await self._read(*self._selection, self._after)
             self._after = after or None
-        keys = (reference_of(actor).key for actor in actors)
-        # A plain integer would name the actor with the 64-bit key.
-        return [key if isinstance(key, Int32Key) else getattr(key, "key", None) for key in keys]
+        return list(map(plain_key, actors))
+
+
+def plain_key(actor: str) -> PlainKey:
+    """Return the key in an actor's ID, as a program passes it."""
+    key = reference_of(actor).key
+    # A plain integer would name the actor with the 64-bit key.
+    return key if isinstance(key, Int32Key) else getattr(key, "key", None)

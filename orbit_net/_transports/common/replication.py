@@ -37,6 +37,17 @@ Execute: TypeAlias = "Callable[[Any, Read], Evaluation]"
 """Evaluates the JSON value of a request. It runs on the leader, and must not wait."""
 
 
+class EvaluationTask(Protocol):
+    """Runs a leader's evaluations outside the task of Raft, because they start coroutines of the program."""
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the current evaluation must take no further request."""
+
+    def run_soon(self, evaluation: Callable[[], None]) -> None:
+        """Queue an evaluation. They run in order."""
+
+
 class Verdict(Enum):
     """The group's decision on a request."""
 

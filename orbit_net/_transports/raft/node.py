@@ -78,7 +78,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
-    from orbit_net._transports.common.replication import Execute, Outcome
+    from orbit_net._transports.common.replication import EvaluationTask, Execute, Outcome
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
@@ -232,6 +232,7 @@ class RaftNode:
         random: Random,
         security: ClusterSecurity | None,
         execute: Execute | None = None,
+        evaluation_task: EvaluationTask | None = None,
     ) -> None:
         if state_machine is not None and storage is None:
             raise ConfigurationError(
@@ -266,6 +267,7 @@ class RaftNode:
         self._lacks_machine = state_machine is None
         self._first = readable(Membership.of(map(str, cluster_nodes)))
         self._random = random
+        self._evaluation_task = evaluation_task
         self._has_only_calls = False
         self._member_check: MemberCheck | None = None
         self._router: MessageRouter | None = None
@@ -333,7 +335,7 @@ class RaftNode:
         self.transport = sender
         reachability = self.reachability = LeaderReachability(self.driver, self.config.election_timeout[1])
         if self.config.forward:
-            intake = self._forward_intake = ForwardIntake(self.driver)
+            intake = self._forward_intake = ForwardIntake(self.driver, self._evaluation_task)
             self._forwarder = Forwarder(
                 self.driver, intake, reachability, transport, self.config, self._election_remedy
             )
@@ -484,11 +486,11 @@ class RaftNode:
             return self._forwarder.propose(command, timeout)
         return self._propose_here(driver, command, timeout)
 
-    def submit(self, part: bytes, timeout: float, send_by: float) -> Awaitable[Outcome]:
+    def submit(self, part: bytes, timeout: float, send_by: float, resends: float) -> Awaitable[Outcome]:
         """Have the leader evaluate a part, on a node that forwards. Await the outcome."""
         self._here()
         assert self._forwarder is not None
-        return self._forwarder.submit(part, timeout, send_by)
+        return self._forwarder.submit(part, timeout, send_by, resends)
 
     async def _propose_here(self, driver: Driver, command: bytes, timeout: float) -> Applied:
         return Applied(*await self._settle(driver, timeout, driver.propose(command)))
@@ -812,7 +814,7 @@ class RaftNode:
     def receive_forwarded(self, request: ForwardRequest, reply: Reply) -> None:
         """Queue a forwarded request from an authenticated node."""
         if self._forward_intake is None:  # created on first use, because it runs after every turn
-            self._forward_intake = ForwardIntake(self.started())
+            self._forward_intake = ForwardIntake(self.started(), self._evaluation_task)
         self._forward_intake.receive(request, reply)
         assert self.reachability is not None
         self.reachability.record_success()

@@ -105,12 +105,14 @@ class SystemClient:
             raise ProposalDropped(objection)
         await self._node.propose_encoded(ENABLE, timeout, forward=self._forward)
 
-    async def submit(self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf) -> Outcome:
-        """Have the leader evaluate a request, once system entries are enabled."""
+    async def submit(
+        self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf, *, resends: float = inf
+    ) -> Outcome:
+        """Have the leader evaluate a request, once system entries are enabled. ``resends`` further leaders get it."""
         part = encode_part(key, request)
         if (size := len(part) + ENVELOPE) > (limit := self._node.config.core.max_bytes):
             return Outcome(Verdict.TOO_LARGE, too_large(size, limit), 0)
-        return await self._node.submit(part, timeout, send_by)
+        return await self._node.submit(part, timeout, send_by, resends)
 
     async def join_queue(self, lock: str, timeout: float) -> None:
         """Add this node to the queue of a lock. Raises like a proposal, and so under a leader of 0.13.0."""
@@ -142,15 +144,16 @@ class SystemClient:
 
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get by this member's replica."""
-        receipt = self._node.system.receipts.find(key.name, self._key_time())
+        receipt = self._node.system.receipts.find(key.name, self.key_time())
         return None if receipt is None else receipt.outcome(key.fingerprint)
 
     def retention(self) -> float:
         """Return the seconds for which keys with the default time hold at present."""
         system = self._node.system
-        return system.receipts.retention(self._key_time(), system.max_keys)
+        return system.receipts.retention(self.key_time(), system.max_keys)
 
-    def _key_time(self) -> int:
+    def key_time(self) -> int:
+        """Return the group's time in milliseconds, which never jumps forward."""
         return self._node.key_clock.estimate(self.table.get(LAG_ROW))
 
     async def propose(self, command: bytes, key: IdempotencyKey, timeout: float) -> Applied:

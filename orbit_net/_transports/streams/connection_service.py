@@ -73,6 +73,7 @@ if TYPE_CHECKING:
 
     ReportReach = Callable[[ServerStream[Any, Any], NodeId, ReachQueryProto], ReachReportProto | None]
 
+    Start = Callable[[WireMessage, Invocation, Received], None]
 
 Invoke = Callable[[InvocationRequestProto], Awaitable[str]]
 """A function that runs one invocation and returns its result as JSON, or raises :class:`InvocationFailed`."""
@@ -177,10 +178,11 @@ class OrbitConnectionService(ConnectionServiceBase):
                 start = partial(tasks.start_soon, callbacks.run)
             elif current_task is None:  # trio
                 start = ShortTasks(tasks).start_soon
+            start_invocation = self._starter(start)
 
             def receive(message: WireMessage, received: Received) -> None:
                 if isinstance(message.content, Invocation):
-                    start(self._run, message, message.content, received)
+                    start_invocation(message, message.content, received)
                 else:
                     answer_about(self._node_id, message, received)
 
@@ -189,6 +191,10 @@ class OrbitConnectionService(ConnectionServiceBase):
             finally:
                 if callbacks is not None:
                     callbacks.cancel()
+
+    def _starter(self, start: Callable[..., None]) -> Start:
+        """Return the function that runs each invocation of one stream, in tasks from ``start``."""
+        return partial(start, self._run)
 
     async def _serve(self, stream: ServerStream[MessageProto, MessageProto], receive: Receive) -> None:
         require_own_server(stream)
@@ -247,7 +253,7 @@ class OrbitConnectionService(ConnectionServiceBase):
                 timer = _timers().add(received.until, received)
         _handled_message.set(message)
         audience = observed.actors
-        report = None if audience is None else _start_report(audience, invocation, is_link=received.session.is_link)
+        report = None if audience is None else start_report(audience, invocation, is_link=received.session.is_link)
         outcome = "failure"
         try:
             if type(invocation) is not Invocation:  # hot path
@@ -286,7 +292,7 @@ def _timers() -> Timers:
     return current_call()._call_state.context.timers
 
 
-def _start_report(audience: Audience, invocation: Invocation, *, is_link: bool) -> InvocationReport:
+def start_report(audience: Audience, invocation: Invocation, *, is_link: bool) -> InvocationReport:
     """Report an invocation to the observers, which continue its trace in this task.
 
     An invocation without trace context has that of its stream, unless the stream is a link, which many callers share.

@@ -15,11 +15,15 @@ from orbit_net._actors.sharded.stores.copying import copy as copy_records
 from orbit_net._actors.sharded.stores.identity import ID_FORM, accept_store
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors import state_actors, state_schemas
+from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import ConfigFile
+from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import StorageError
 from orbit_net.node import NodeConfig
+from orbit_net.proto.orbit.node import AcceptSchemaRequest
+from orbit_net.proto.orbit.node.services import StateServiceStub
 
 _NOTICE: Final = 1.5
 """Seconds in which a running node notices that its store is being copied. It checks once per second."""
@@ -68,7 +72,11 @@ def accept(
     identity: Annotated[
         str, typer.Argument(metavar="IDENTITY", help="From the node's message: the old store's identity, or TYPE/CODE.")
     ],
+    connection: ConnectionOptions,
     *,
+    target: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="A running node, for TYPE/CODE.", show_default=False)
+    ] = "",
     config: ConfigFile = None,
     file: state_schemas.SchemaFile = None,
     json: Json = False,
@@ -85,16 +93,20 @@ def accept(
 
         orbit-net state accept 5f0c2a9e41d7b386 --config a.toml
         orbit-net state accept Wallet/9c1f02ab77e4 --config a.toml
+        orbit-net state accept Wallet/9c1f02ab77e4 --plaintext --target localhost:7300
     """
     if (change := _CHANGE.fullmatch(identity)) is not None:
         actor_type, code = unquote(change[1]), change[2]
-        where = _accept_change(actor_type, code, config, file)
+        if target:
+            where = anyio.run(_accept_through, target, connection, AcceptSchemaRequest(type=actor_type, code=code))
+        else:
+            where = _accept_change(actor_type, code, config, file)
         fields = {"store": where, "type": actor_type, "code": code}
         text = f"Recorded in {where}: {actor_type} may start with the change whose refusal has the code {code}"
         print(json_format.dumps(fields) if json else printable(text))
         return
-    if file is not None or not ID_FORM.fullmatch(identity):
-        form = "TYPE/CODE" if file is not None else "16 hexadecimal digits or TYPE/CODE"
+    if file is not None or target or not ID_FORM.fullmatch(identity):
+        form = "TYPE/CODE" if file is not None or target else "16 hexadecimal digits or TYPE/CODE"
         raise CommandError(f"invalid identity {identity!r}: expected {form}, as in the message of the refusal")
     name, new = anyio.run(_accept, NodeConfig.load(config), identity)
     if json:
@@ -106,6 +118,12 @@ def accept(
 async def _accept(config: NodeConfig, replaced: str) -> tuple[str, str]:
     async with new_store(config) as store:
         return store.backend.name, (await accept_store(store, replaced)).id
+
+
+async def _accept_through(target: str, connection: ConnectionOptions, request: AcceptSchemaRequest) -> str:
+    async with any_member(target, connection) as channel:
+        await StateServiceStub(channel, **connection.for_calls()).accept_schema(request)
+        return f"the cluster of {channel.target}"
 
 
 def _accept_change(actor_type: str, code: str, config: Path | None, file: Path | None) -> str:

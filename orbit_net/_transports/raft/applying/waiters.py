@@ -38,7 +38,7 @@ class PendingRequest:
     call that stands for it in a shared request.
     """
 
-    __slots__ = ("_error", "_event", "context", "done", "index", "result", "send_by", "shared", "term")
+    __slots__ = ("_error", "_event", "context", "done", "index", "resends", "result", "send_by", "shared", "term")
 
     def __init__(self) -> None:
         self.context: Context = ()
@@ -46,7 +46,7 @@ class PendingRequest:
         self.index = 0
         self.term = 0
         self.result: Any = None
-        self.send_by = inf
+        self.send_by = self.resends = inf
         self.shared: Any = None
         self._error: BaseException | None = None
         self._event = current_backend().new_wakeup()

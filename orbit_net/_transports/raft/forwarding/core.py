@@ -63,6 +63,10 @@ _MAX_BACKOFF: Final = 8
 """Most election timeouts between retransmissions. The delay doubles, so that copies do not fill a slow link."""
 
 
+class ResentTooOften(ProposalDropped):
+    """A request has had no effect, and may be the reason for which its leaders were replaced."""
+
+
 @dataclass(slots=True)
 class _Batch:
     """A request without a response. ``calls`` has the position in it of each call that still waits."""
@@ -378,7 +382,7 @@ class ForwardingCore:
         lost = [self._appended.pop(key) for key in [key for key in self._appended if key[0] < term]]
         batch = self._sent
         if batch is None or batch.request.term >= term:
-            self._queue_again(lost)
+            self._resend(lost)
             return
         self._sent = None
         seen = {identity: index for index, (identity, _, _) in batch.results.items()}
@@ -395,7 +399,18 @@ class ForwardingCore:
                 call.fail(OutcomeUnknown("the Raft leader changed before it responded; the command may be applied"))
             else:
                 lost.append((call, command))
-        self._queue_again(lost)
+        self._resend(lost)
+
+    def _resend(self, lost: list[tuple[PendingRequest, bytes]]) -> None:
+        """Queue again the commands that have ended with their leader's term, as often as each allows."""
+        kept = []
+        for call, command in unjoined(lost):
+            call.resends -= 1
+            if call.resends < 0:
+                call.fail(ResentTooOften("the Raft leader has changed again before it has committed the request"))
+            else:
+                kept.append((call, command))
+        self._queue_again(kept)
 
 
 def _complete(call: PendingRequest, result: Any, error: Exception | None) -> None:

@@ -80,10 +80,11 @@ class Forwarder:
         result = await self._wait(call, timeout, is_read=False)
         return _new_applied(call.index, result)
 
-    def submit(self, part: bytes, timeout: float, send_by: float) -> Awaitable[Outcome]:
-        """Queue a part, which without a leader fails at ``send_by``. Await its outcome."""
+    def submit(self, part: bytes, timeout: float, send_by: float, resends: float) -> Awaitable[Outcome]:
+        """Queue a part, and await its outcome. It fails at ``send_by`` without a leader, or after ``resends`` terms."""
         call = self._queue(part)
         call.send_by = send_by
+        call.resends = resends
         return self._wait(call, timeout, is_read=False)
 
     def _queue(self, command: bytes) -> PendingRequest:

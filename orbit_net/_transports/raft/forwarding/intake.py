@@ -19,6 +19,7 @@ from orbit_net.errors import NotLeader, ProposalDropped
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from orbit_net._transports.common.replication import EvaluationTask
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.core.messages import Context
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest
@@ -36,8 +37,9 @@ until the followers of an ``EmbeddedNode`` start an election."""
 class ForwardIntake:
     """Serves forwarded requests. Every node has one, whether or not it forwards its own calls."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, task: EvaluationTask | None) -> None:
         self._driver = driver
+        self._task = task
         self._term = 0  # the last term in which this process has served a request as the leader
         self._responses: BoundedDict[tuple[str, int], ForwardResponse] = BoundedDict(_MAX_SESSIONS)
         self._reads: dict[str, tuple[ForwardRequest, PendingRequest, Reply]] = {}
@@ -55,8 +57,13 @@ class ForwardIntake:
         if request.term != self._term:
             return  # no rejection: this node may have appended a copy before it restarted
         if request.commands:
-            if not self._driver.defers(partial(self.serve, request, reply, received_at)):
+            if self._driver.defers(partial(self.serve, request, reply, received_at)):
+                return
+            if self._task is None:
                 self._append_once(request, reply, received_at)
+            else:
+                append = partial(self._append_in_term, request, reply, received_at)
+                self._task.run_soon(partial(self._driver.between_turns, append))
         elif request.is_read and not self._refusal(request):
             self._start_read(request, reply)
         else:
@@ -71,6 +78,10 @@ class ForwardIntake:
         if request.sender == core.id or request.sender in core.log.membership.members:
             return ""
         return f"{request.sender} is not a member of the Raft cluster"
+
+    def _append_in_term(self, request: ForwardRequest, reply: Reply, received_at: float) -> None:
+        if not self._driver.is_leader or self._driver.core.term == request.term:
+            self._append_once(request, reply, received_at)
 
     def _append_once(self, request: ForwardRequest, reply: Reply, received_at: float) -> None:
         core, key = self._driver.core, (request.sender, request.session)
@@ -90,20 +101,26 @@ class ForwardIntake:
     def _append_all(self, request: ForwardRequest, received_at: float) -> tuple[list[tuple[int, str]], int]:
         """Append commands up to the first that must wait. The sender repeats all from there, in their order."""
         outcomes, taken = [], 0
-        now = self._driver.timers.now
+        now, task = self._driver.timers.now, self._task
         end = now() + _MAX_EVALUATION
+
+        def is_late() -> bool:
+            return now() > end or (task is not None and task.is_spent)
+
         with suppress(LeaderNotReady):
             for command, context in request.commands:
-                index, error, taken = self._append(command, context, received_at, end)
+                index, error, taken = self._append(command, context, received_at, is_late)
                 outcomes.append((index, error))
-                if taken or (command.startswith(MARK) and now() > end):
+                if taken or (command.startswith(MARK) and is_late()):
                     break
         return outcomes + [(0, "")] * (len(request.commands) - len(outcomes)), taken
 
-    def _append(self, command: bytes, context: Context, received_at: float, end: float) -> tuple[int, str, int]:
+    def _append(
+        self, command: bytes, context: Context, received_at: float, is_late: Callable[[], bool]
+    ) -> tuple[int, str, int]:
         core = self._driver.core
         try:
-            index, taken = self._driver.append(command, context, until=end)
+            index, taken = self._driver.append(command, context, is_late)
         except NotLeader:
             return 0, "", 0
         except LeaderNotReady:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, bisect_right, insort
 from typing import AnyStr, Final, Generic
 
@@ -79,3 +80,9 @@ class SortedKeys(Generic[AnyStr]):
 
     def __repr__(self) -> str:
         return f"<SortedKeys, {len(self)} in {len(self._blocks)} blocks>"
+
+
+def end_of(prefix: str) -> str | None:
+    """Return the lowest string above all that start with ``prefix``, if there is one."""
+    stem = prefix.rstrip(chr(sys.maxunicode))
+    return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None

@@ -11,39 +11,28 @@ If a restore has replaced the dict, the subscribers compare all their keys. A pl
 
 from __future__ import annotations
 
-import sys
-from collections import defaultdict
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
-from weakref import WeakSet, WeakValueDictionary
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from anyio.lowlevel import checkpoint
 
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, frozen_value, peek
-from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys
+from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.store import copier_for
+from orbit_net._transports.raft.key_value.subscribers import Subscriber, Subscribers
 from orbit_net._transports.raft.state_machine import companion_of_apply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable
+    from weakref import WeakSet
 
     from orbit_net._transports.raft.key_value.store import KeyValueStore
     from orbit_net._transports.raft.node import RaftNode
 
 _STEP: Final = 1_000
 """Keys that are processed between two yields to the event loop. They take a few milliseconds."""
-
-
-class Subscriber(Protocol):
-    """A receiver of changes. Its methods run in a turn of the driver, so they must not block or raise."""
-
-    def touch(self, keys: Mapping[str, None]) -> None:
-        """Record that these keys may have changed."""
-
-    def invalidate(self) -> None:
-        """Record that any key may have changed, or that the node has stopped."""
 
 
 class Pace:
@@ -82,9 +71,7 @@ class StoreView:
         self._applied = 0
         self._index: SortedKeys[str] | None = None
         self._unindexed: list[dict[Any, Any]] = []
-        self._by_key: WeakValueDictionary[str, WeakSet[Subscriber]] = WeakValueDictionary()
-        self._by_prefix: WeakValueDictionary[str, WeakSet[Subscriber]] = WeakValueDictionary()
-        self._prefix_lengths: set[int] = set()
+        self._subscribers = Subscribers()
 
     @staticmethod
     def of(node: RaftNode, store: KeyValueStore) -> StoreView:
@@ -113,11 +100,7 @@ class StoreView:
     def subscribe(self, subscriber: Subscriber, key: str, *, is_prefix: bool) -> WeakSet[Subscriber]:
         """Add a subscriber, and return its group. It must keep that group: the view has only weak references."""
         self._catch_up()
-        if is_prefix:
-            self._prefix_lengths.add(len(key))
-        group = (self._by_prefix if is_prefix else self._by_key).setdefault(key, WeakSet())
-        group.add(subscriber)
-        return group
+        return self._subscribers.add(subscriber, key, is_prefix=is_prefix)
 
     def __call__(self) -> None:
         """Publish the changes of a turn of the driver."""
@@ -136,7 +119,7 @@ class StoreView:
             keys = [key for key in list(self._touched) if isinstance(key, str)]  # another thread may be reading
             self._touched.clear()
             self._update_index(keys)
-            self._publish(keys)
+            self._subscribers.publish(keys)
 
     def _record(self, values: CopyOnWriteDict[str, Any] | None) -> None:
         """Start again with another dict, of which nothing is known."""
@@ -145,21 +128,7 @@ class StoreView:
         self._recording, self._touched, self._index, self._unindexed = values, {}, None, []
         if values is not None:
             values.record_touched(self._touched)
-        for group in (*self._by_key.values(), *self._by_prefix.values()):
-            for subscriber in group:
-                subscriber.invalidate()
-
-    def _publish(self, keys: list[str]) -> None:
-        by_prefix: defaultdict[str, dict[str, None]] = defaultdict(dict)
-        for key in keys:
-            for subscriber in self._by_key.get(key, ()):
-                subscriber.touch({key: None})
-            for length in self._prefix_lengths:
-                if key[:length] in self._by_prefix:
-                    by_prefix[key[:length]][key] = None
-        for prefix, matching in by_prefix.items():
-            for subscriber in self._by_prefix.get(prefix, ()):
-                subscriber.touch(matching)
+        self._subscribers.invalidate()
 
     # --- prefixes --------------------------------------------------------------------------------
 
@@ -179,7 +148,7 @@ class StoreView:
                 self._index = SortedKeys("")
                 self._unindexed = [part for part in self._recording.freeze() if part]
             if not self._unindexed:
-                return self._index.between(prefix, _end_of(prefix))
+                return self._index.between(prefix, end_of(prefix))
             self._index_more(pace)
             await pace.pause()
 
@@ -227,9 +196,3 @@ class StoreView:
             if (value := value_of(key)) is not None:
                 found[key] = self.copy(value)
         return found
-
-
-def _end_of(prefix: str) -> str | None:
-    """Return the lowest string above all that start with ``prefix``, if there is one."""
-    stem = prefix.rstrip(chr(sys.maxunicode))
-    return stem[:-1] + chr(ord(stem[-1]) + 1) if stem else None

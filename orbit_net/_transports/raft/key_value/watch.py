@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 import anyio
 
@@ -20,10 +20,10 @@ from orbit_net._transports.raft.key_value.view import Pace
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from weakref import WeakSet
 
-    from orbit_net._transports.raft.key_value.view import StoreView, Subscriber
+    from orbit_net._transports.raft.key_value.subscribers import Subscriber
     from orbit_net._transports.raft.node import RaftNode
 
 TRANSIENT: Final = (NotLeader, OutcomeUnknown, ProposalDropped)
@@ -41,13 +41,37 @@ async def pause_or_raise(node: RaftNode, error: Exception) -> None:
     await anyio.sleep(node.config.heartbeat_interval)
 
 
+class View(Protocol):
+    """The keys and values of one node, as :class:`~.view.StoreView` describes them."""
+
+    node: RaftNode
+    changes_in_place: bool
+    copy: Callable[[Any], Any]
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the values may be read."""
+
+    async def wait_settled(self) -> None:
+        """Wait for that."""
+
+    def value(self, key: str) -> Any:
+        """Return a key's value, or None."""
+
+    async def keys(self, prefix: str) -> list[str]:
+        """Return the sorted keys that start with ``prefix``."""
+
+    def subscribe(self, subscriber: Subscriber, key: str, *, is_prefix: bool) -> WeakSet[Subscriber]:
+        """Add a subscriber, and return its group."""
+
+
 class Watch(AsyncGenerator[tuple[str, Any], None]):
     """The values of ``key``, or of all keys with that prefix.
 
     Unless it ``confirms`` with a read index first, it starts with this node's values, which may be outdated.
     """
 
-    def __init__(self, view: StoreView, key: str, *, is_prefix: bool, confirms: bool = True) -> None:
+    def __init__(self, view: View, key: str, *, is_prefix: bool, confirms: bool = True) -> None:
         self._view = view
         self._key = key
         self._is_prefix = is_prefix
@@ -78,6 +102,12 @@ class Watch(AsyncGenerator[tuple[str, Any], None]):
         """Return the next change. No await follows its removal, so a cancellation loses none."""
         pace = Pace()
         await pace.pause()
+        change = await self.next_change(pace, waits=True)
+        assert change is not None
+        return change
+
+    async def next_change(self, pace: Pace, *, waits: bool) -> tuple[str, Any] | None:
+        """Return the next change. Unless it ``waits``, return None after the keys that were queued together."""
         while not self._is_closed:
             self._view.node.running()
             if self._must_confirm:
@@ -93,6 +123,8 @@ class Watch(AsyncGenerator[tuple[str, Any], None]):
                     await pace.pause()
             elif self._is_stale:
                 await self._queue_all()
+            elif not waits:
+                return None
             elif self._touched:
                 self._due, self._touched = deque(self._touched), {}
             else:

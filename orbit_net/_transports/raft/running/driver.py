@@ -6,7 +6,6 @@ import logging
 import time
 from collections import deque
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -185,14 +184,13 @@ class Driver:
         self._enqueue(append, waiter)
         return waiter
 
-    def append(self, command: bytes, context: Context = (), *, until: float = inf) -> tuple[int, int]:
+    def append(self, command: bytes, context: Context = (), is_late: Callable[[], bool] = bool) -> tuple[int, int]:
         """Append a command to the leader's log inside a turn. Returns and raises like :meth:`Evaluator.append`."""
         if not self._applier.has_had_command and self.is_leader:
             self._machines.check(command, self.core.log.membership.members)
         if not command.startswith(MARK):
             return self.core.propose(command, timestamp=_now(), context=context), 0
-        clock = self._clock
-        return self.evaluator.append(self.core, self._applier.index, command, _now(), context, lambda: clock() > until)
+        return self.evaluator.append(self.core, self._applier.index, command, _now(), context, is_late)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
         """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.
@@ -265,6 +263,16 @@ class Driver:
             return False
         self._enqueue(action)
         return True
+
+    def between_turns(self, action: Callable[[], None]) -> None:
+        """Run ``action`` now, like one of a turn, in another task than the driver's. The next turn sends its output."""
+        if self.stopped:
+            return
+        try:
+            action()
+        except Exception as error:  # noqa: BLE001 - as in a turn
+            self._fail(error)
+        self._ask_turn()
 
     def announce_commit(self, peer: str | None = None) -> None:
         """Send the commit index to a follower, or all, in the next turn, unless the driver is stopped or overloaded."""

@@ -12,7 +12,7 @@ from orbit_net._transports.raft.system.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping
 
 MAX_RESULT: Final = 262_144
 """Characters of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
@@ -37,11 +37,15 @@ class SystemState:
         self.max_keys = max_keys
         self._stamped = stamped
         self.is_enabled = False
+        self.before_writes: Callable[[Mapping[str, str | None] | None], None] | None = None
+        """Gets the writes of each entry before they are applied, and None before a snapshot replaces the table."""
         self.table: dict[str, str] = {}
         self.receipts = Receipts()
 
     def replace_with(self, other: SystemState) -> None:
         """Take over the state of a snapshot."""
+        if self.before_writes is not None:
+            self.before_writes(None)
         self.is_enabled, self.table, self.receipts = other.is_enabled, other.table, other.receipts
 
     def apply(self, index: int, entry: bytes) -> Outcome | KeyedCommand | None:
@@ -77,6 +81,8 @@ class SystemState:
         receipts: list[Any] | None = None,
     ) -> Outcome:
         table = self.table
+        if self.before_writes is not None:
+            self.before_writes(writes)
         for row, text in writes.items():
             if text is None:
                 table.pop(row, None)

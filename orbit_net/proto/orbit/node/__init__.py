@@ -10,6 +10,8 @@ from ...message_pool import default_message_pool
 
 __all__ = [
     "AcceptLossRequest",
+    "AcceptSchemaRequest",
+    "AcceptSchemaResponse",
     "ActorRecord",
     "ActorRecords",
     "ActorReport",
@@ -49,6 +51,8 @@ __all__ = [
     "RaftMemberReport",
     "RaftReport",
     "ReachReport",
+    "ReadStatesRequest",
+    "ReadStatesResponse",
     "RepairStateRequest",
     "RepairStateResponse",
     "ResolveTransactionRequest",
@@ -57,6 +61,7 @@ __all__ = [
     "SnapshotHead",
     "Starts",
     "StatePart",
+    "StateRow",
     "StoreReport",
     "TransactionReport",
 ]
@@ -127,6 +132,22 @@ class AcceptLossRequest(_pb.Message, name="orbit.node.AcceptLossRequest", pool=d
 
     records: "bytes" = _pb.declare(2, "bytes")
     """As in StatePart."""
+
+
+@_pb.dataclass
+class AcceptSchemaRequest(_pb.Message, name="orbit.node.AcceptSchemaRequest", pool=default_message_pool):
+    """Names a change that the schema check has refused."""
+
+    type: "str" = _pb.declare(1, "string")
+    """The actor type."""
+
+    code: "str" = _pb.declare(2, "string")
+    """The code in the refusal."""
+
+
+@_pb.dataclass
+class AcceptSchemaResponse(_pb.Message, name="orbit.node.AcceptSchemaResponse", pool=default_message_pool):
+    """The change is recorded."""
 
 
 @_pb.dataclass
@@ -559,7 +580,7 @@ class ListedActor(_pb.Message, name="orbit.node.ListedActor", pool=default_messa
     """The actor's ID in the store, such as `Wallet/ann` or `Wallet/#5`."""
 
     version: "int" = _pb.declare(2, "int64")
-    """The record's version, which grows with each write."""
+    """The record's version, which changes with each write."""
 
     size: "int" = _pb.declare(3, "uint32")
     """The record's size in bytes."""
@@ -737,6 +758,31 @@ class ReachReport(_pb.Message, name="orbit.node.ReachReport", pool=default_messa
 
 
 @_pb.dataclass
+class ReadStatesRequest(_pb.Message, name="orbit.node.ReadStatesRequest", pool=default_message_pool):
+    """Selects the states of a scan or a watch."""
+
+    type: "str" = _pb.declare(1, "string")
+    """The actor type, or that of a replicated participant."""
+
+    prefix: "str" = _pb.declare(2, "string")
+    """Unless it is empty, only string keys that start with it."""
+
+    watch: "bool" = _pb.declare(3, "bool")
+    """Whether to go on with the changes. An idle watch gets an empty page every few seconds."""
+
+
+@_pb.dataclass
+class ReadStatesResponse(_pb.Message, name="orbit.node.ReadStatesResponse", pool=default_message_pool):
+    """A page of states."""
+
+    rows: "list[StateRow]" = _pb.declare(1, "message", repeated=True)
+    """The states."""
+
+    is_current: "bool" = _pb.declare(2, "bool")
+    """Whether each state that existed at the start has been sent. It marks the last page of a scan."""
+
+
+@_pb.dataclass
 class RepairStateRequest(_pb.Message, name="orbit.node.RepairStateRequest", pool=default_message_pool):
     """One change of an actor's record.
 
@@ -875,6 +921,17 @@ class StatePart(_pb.Message, name="orbit.node.StatePart", pool=default_message_p
 
     embedded: "EmbeddedSection | None" = _pb.declare(6, "message", optional=True)
     """Starts the transactional state of an EmbeddedNode, in place of `view`."""
+
+
+@_pb.dataclass
+class StateRow(_pb.Message, name="orbit.node.StateRow", pool=default_message_pool):
+    """The state of one actor."""
+
+    id: "str" = _pb.declare(1, "string")
+    """The actor's ID in the store."""
+
+    record: "str" = _pb.declare(2, "string")
+    """A JSON object with `format`, `schema`, `state` and perhaps `tags`; empty if the actor was deleted."""
 
 
 @_pb.dataclass
@@ -1059,11 +1116,19 @@ _pb.register_files(
         b"\x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\"\xb9\x01\x0a\x14MigrateStateRe"
         b"sponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrated\x18\x02 \x01(\x0dR\x08mi"
         b"grated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_token\x18\x04 \x01(\x09R"
-        b"\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas2\x95\x03\x0a\x0cStateServ"
-        b"ice\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E"
-        b"\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairSt"
-        b"ate\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12"
-        b"\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.o"
-        b"rbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponseb\x06proto3",
+        b"\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\"=\x0a\x13AcceptSchemaReq"
+        b"uest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a"
+        b"\x14AcceptSchemaResponse\"U\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16"
+        b"\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadS"
+        b"tatesResponse\x12(\x0a\x04rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current"
+        b"\x18\x02 \x01(\x08R\x09isCurrent\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a"
+        b"\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.no"
+        b"de.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateR"
+        b"equest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a"
+        b"\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.or"
+        b"bit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node"
+        b".MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.Accept"
+        b"SchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResp"
+        b"onse0\x01b\x06proto3",
     },
 )

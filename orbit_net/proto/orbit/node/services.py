@@ -15,6 +15,8 @@ from orbit_net.server import ServerStream, Service
 
 from . import (
     AcceptLossRequest,
+    AcceptSchemaRequest,
+    AcceptSchemaResponse,
     BackupRequest,
     ChangeGroupRequest,
     ChangeGroupResponse,
@@ -36,6 +38,8 @@ from . import (
     ListTransactionsResponse,
     MigrateStateRequest,
     MigrateStateResponse,
+    ReadStatesRequest,
+    ReadStatesResponse,
     RepairStateRequest,
     RepairStateResponse,
     ResolveTransactionRequest,
@@ -353,6 +357,30 @@ class StateServiceStub(Stub):
             **options,
         )
 
+    def accept_schema(
+        self, request: AcceptSchemaRequest, **options: Unpack[CallOptions]
+    ) -> UnaryCall[AcceptSchemaResponse]:
+        """Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema."""
+        return self._unary_unary(
+            "/orbit.node.StateService/AcceptSchema",
+            request,
+            AcceptSchemaResponse,
+            request_type=AcceptSchemaRequest,
+            **options,
+        )
+
+    def read_states(
+        self, request: ReadStatesRequest, **options: Unpack[CallOptions]
+    ) -> ResponseStream[ReadStatesResponse]:
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        return self._unary_stream(
+            "/orbit.node.StateService/ReadStates",
+            request,
+            ReadStatesResponse,
+            request_type=ReadStatesRequest,
+            **options,
+        )
+
 
 class StateServiceBase(Service):
     """Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed."""
@@ -379,6 +407,14 @@ class StateServiceBase(Service):
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/MigrateState is not implemented")
 
+    async def accept_schema(self, request: AcceptSchemaRequest) -> AcceptSchemaResponse:
+        """Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema."""
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/AcceptSchema is not implemented")
+
+    def read_states(self, request: ReadStatesRequest) -> Awaitable[None] | AsyncIterator[ReadStatesResponse]:
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/ReadStates is not implemented")
+
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route."""
         return {
@@ -399,6 +435,15 @@ class StateServiceBase(Service):
                 Cardinality.UNARY_UNARY,
                 MigrateStateRequest,
                 MigrateStateResponse,
+            ),
+            "/orbit.node.StateService/AcceptSchema": Handler(
+                self._unary_unary(self.accept_schema),
+                Cardinality.UNARY_UNARY,
+                AcceptSchemaRequest,
+                AcceptSchemaResponse,
+            ),
+            "/orbit.node.StateService/ReadStates": Handler(
+                self._unary_stream(self.read_states), Cardinality.UNARY_STREAM, ReadStatesRequest, ReadStatesResponse
             ),
         }
 

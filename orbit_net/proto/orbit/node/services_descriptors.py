@@ -136,12 +136,19 @@ FILES: tuple[bytes, ...] = (
     b"uest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\""
     b"\xb9\x01\x0a\x14MigrateStateResponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrate"
     b"d\x18\x02 \x01(\x0dR\x08migrated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_to"
-    b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas2\x95"
-    b"\x03\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActo"
-    b"rsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a"
-    b"\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSc"
-    b"hema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12"
-    b"\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponseb\x06proto3",
+    b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\"=\x0a"
+    b"\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R"
+    b"\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R"
+    b"\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]"
+    b"\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ai"
+    b"s_current\x18\x02 \x01(\x08R\x09isCurrent\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16"
+    b"\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.no"
+    b"de.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateReque"
+    b"st\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orb"
+    b"it.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.Che"
+    b"ckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateRes"
+    b"ponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M"
+    b"\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -352,7 +359,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ListActorsResponse.next_page_token': 'Empty after the last page.',
     'orbit.node.ListedActor': "The summary of an actor's record.",
     'orbit.node.ListedActor.id': "The actor's ID in the store, such as `Wallet/ann` or `Wallet/#5`.",
-    'orbit.node.ListedActor.version': "The record's version, which grows with each write.",
+    'orbit.node.ListedActor.version': "The record's version, which changes with each write.",
     'orbit.node.ListedActor.size': "The record's size in bytes.",
     'orbit.node.ListedActor.due': 'The time of the earliest reminder, in milliseconds since the epoch.',
     'orbit.node.GetStateRequest': 'Selects an actor.',
@@ -388,10 +395,26 @@ COMMENTS: dict[str, str] = {
     'orbit.node.MigrateStateResponse.failures': 'A message for each that could not be.',
     'orbit.node.MigrateStateResponse.next_page_token': 'Empty after the last page.',
     'orbit.node.MigrateStateResponse.earlier_schemas': 'After the last page, the number of other schemas that the store still records.',
+    'orbit.node.AcceptSchemaRequest': 'Names a change that the schema check has refused.',
+    'orbit.node.AcceptSchemaRequest.type': 'The actor type.',
+    'orbit.node.AcceptSchemaRequest.code': 'The code in the refusal.',
+    'orbit.node.AcceptSchemaResponse': 'The change is recorded.',
+    'orbit.node.ReadStatesRequest': 'Selects the states of a scan or a watch.',
+    'orbit.node.ReadStatesRequest.type': 'The actor type, or that of a replicated participant.',
+    'orbit.node.ReadStatesRequest.prefix': 'Unless it is empty, only string keys that start with it.',
+    'orbit.node.ReadStatesRequest.watch': 'Whether to go on with the changes. An idle watch gets an empty page every few seconds.',
+    'orbit.node.ReadStatesResponse': 'A page of states.',
+    'orbit.node.ReadStatesResponse.rows': 'The states.',
+    'orbit.node.ReadStatesResponse.is_current': 'Whether each state that existed at the start has been sent. It marks the last page of a scan.',
+    'orbit.node.StateRow': 'The state of one actor.',
+    'orbit.node.StateRow.id': "The actor's ID in the store.",
+    'orbit.node.StateRow.record': 'A JSON object with `format`, `schema`, `state` and perhaps `tags`; empty if the actor was deleted.',
     'orbit.node.StateService': "Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed.",
     'orbit.node.StateService.ListActors': 'Lists the actors that have state or reminders, in the order of their IDs.',
     'orbit.node.StateService.GetState': "Returns an actor's record as it is stored, without activating the actor. NOT_FOUND if there is none.",
     'orbit.node.StateService.RepairState': "Changes an actor's record through its mailbox. ABORTED if `if_version` does not hold.",
     'orbit.node.StateService.CheckSchema': 'Compares a schema with those in which actors may be stored, and changes nothing.',
     'orbit.node.StateService.MigrateState': 'Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.\nFAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.',
+    'orbit.node.StateService.AcceptSchema': 'Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema.',
+    'orbit.node.StateService.ReadStates': 'Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it.',
 }

@@ -12,6 +12,8 @@ from orbit_net.sync import ClientStream, ResponseStream, Stub
 
 from . import (
     AcceptLossRequest,
+    AcceptSchemaRequest,
+    AcceptSchemaResponse,
     BackupRequest,
     ChangeGroupRequest,
     ChangeGroupResponse,
@@ -33,6 +35,8 @@ from . import (
     ListTransactionsResponse,
     MigrateStateRequest,
     MigrateStateResponse,
+    ReadStatesRequest,
+    ReadStatesResponse,
     RepairStateRequest,
     RepairStateResponse,
     ResolveTransactionRequest,
@@ -196,5 +200,27 @@ class StateServiceStub(Stub):
             request,
             MigrateStateResponse,
             request_type=MigrateStateRequest,
+            **options,
+        )
+
+    def accept_schema(self, request: AcceptSchemaRequest, **options: Unpack[CallOptions]) -> AcceptSchemaResponse:
+        """Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema."""
+        return self._unary_unary(
+            "/orbit.node.StateService/AcceptSchema",
+            request,
+            AcceptSchemaResponse,
+            request_type=AcceptSchemaRequest,
+            **options,
+        )
+
+    def read_states(
+        self, request: ReadStatesRequest, **options: Unpack[CallOptions]
+    ) -> ResponseStream[ReadStatesResponse]:
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        return self._unary_stream(
+            "/orbit.node.StateService/ReadStates",
+            request,
+            ReadStatesResponse,
+            request_type=ReadStatesRequest,
             **options,
         )

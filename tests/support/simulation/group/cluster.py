@@ -86,7 +86,9 @@ class Cluster:
         self.variant = variant or Variant.of(seed)
         self.world = World(seed)
         self.history = History()
-        self.members = {name: Member(self, name, is_voter=name in self.variant.voters) for name in self.variant.names}
+        self.members = {
+            name: self._new_member(name, is_voter=name in self.variant.voters) for name in self.variant.names
+        }
         self.dropped = set()
         """The names of the members that the group has removed for good."""
         self.edition = 0
@@ -98,13 +100,19 @@ class Cluster:
         self.voters = [each for each in self.members.values() if each.is_voter]
         self.replicated = [f"Account/{number}" for number in range(4)]
         self.accounts = self.replicated + [f"{each}/{number}" for each in self.variant.hosts for number in range(2)]
-        self.clients = Clients(self)
+        self.clients = self._new_clients()
         self.faults = None
         self.is_closed = False
         """Set once no further call may start."""
         self.is_stopped = False
         """Set while no node may start."""
         self._stack = ExitStack()
+
+    def _new_member(self, name, *, is_voter):
+        return Member(self, name, is_voter=is_voter)
+
+    def _new_clients(self):
+        return Clients(self)
 
     def __enter__(self):
         write, submit, add = SystemState._write, SystemClient.submit, SharedEntry.add
@@ -123,10 +131,10 @@ class Cluster:
                 self.world.broke(error)
             return write(state, index, is_success, result, writes, *receipts)
 
-        def ambushed_submit(client, request, *arguments):
+        def ambushed_submit(client, request, *arguments, **options):
             if self.faults is not None and request[0] == "commit" and request[2] is not None:
                 self.faults.strand(self.world.current)
-            return submit(client, request, *arguments)
+            return submit(client, request, *arguments, **options)
 
         def has_room(entry):
             """End an entry early, as large states or a slow ``apply`` would."""

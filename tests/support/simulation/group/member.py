@@ -15,9 +15,9 @@ from support.simulation.group.machines import DATA
 from support.simulation.group.program import Account, Journal, Past, Tally
 from support.simulation.violation import InvariantViolation
 
-__all__ = ["Member"]
+__all__ = ["RAFT", "Member"]
 
-_RAFT = replace(EmbeddedNode.DEFAULT_RAFT, election_timeout=(0.5, 1.0), heartbeat_interval=0.15, tick=0.05)
+RAFT = replace(EmbeddedNode.DEFAULT_RAFT, election_timeout=(0.5, 1.0), heartbeat_interval=0.15, tick=0.05)
 """Fewer ticks and heartbeats leave more of the CPU time to transactions."""
 
 
@@ -75,7 +75,7 @@ class Member:
             voters=[each.name for each in cluster.voters],
             state_machine=self.journal,
             insecure=True,
-            raft=replace(_RAFT, snapshot_threshold=variant.snapshot_threshold),
+            raft=replace(RAFT, snapshot_threshold=variant.snapshot_threshold),
         )
 
     async def _live(self):

@@ -22,12 +22,6 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.records.reminders import Reminder
     from orbit_net.model import InvocationFailure, InvocationResult
 
-_CONFLICT_BACKOFF: Final = 0.25
-"""Seconds until a reminder is attempted again whose transaction met a conflict."""
-_MAX_ERROR: Final = 256
-_MAX_ERRORS: Final = 16
-"""The characters that a reminder keeps of its last failure, and the reminders of one actor that keep one."""
-
 
 class Action(Enum):
     """The ways in which a turn ends."""
@@ -104,20 +98,6 @@ def has_changed(before: Document, after: Document) -> bool:
     return after.state is not None and after.receipts.deleted != before.receipts.deleted
 
 
-def with_corrected_reminders(document: Document, now: int) -> Document:
-    """Return the document for a clock that may have been set back; the same object if nothing changes."""
-    for name, reminder in document.reminders.items():
-        if (corrected := reminder.corrected(now)) is not reminder:
-            document = document.with_reminder(name, corrected)
-    return document
-
-
-def due_reminder(document: Document, now: int) -> tuple[str, Reminder] | None:
-    """Return the earliest reminder with its name, if it is due."""
-    earliest = min(document.reminders.items(), key=lambda item: item[1].next_attempt, default=None)
-    return earliest if earliest is not None and earliest[1].next_attempt <= now else None
-
-
 def after_blocking(before: Document, name: str, fired: Reminder, blocked: float, now: int) -> Document | None:
     """Return the document that postpones a reminder which has cost a lease, or None if it has since been replaced."""
     reminder = before.reminders.get(name)
@@ -125,13 +105,3 @@ def after_blocking(before: Document, name: str, fired: Reminder, blocked: float,
         return None
     seconds = max(reminder.backoff(), backoff_after(blocked, reminder.failures if reminder.error == BLOCKED else 0))
     return before.with_reminder(name, reminder._replace(error=BLOCKED).postponed(seconds, now, failed=True))
-
-
-def after_failed_reminder(before: Document, name: str, failure: InvocationFailure, now: int) -> Document:
-    """Return the document in which a reminder is postponed. A conflict between transactions is not its fault."""
-    reminder, failed = before.reminders[name], failure.platform != CONFLICT
-    seconds = reminder.backoff() if failed else _CONFLICT_BACKOFF
-    if failed and (reminder.error or sum(bool(one.error) for one in before.reminders.values()) < _MAX_ERRORS):
-        text = failure.description
-        reminder = reminder._replace(error=text if len(text) <= _MAX_ERROR else f"{text[: _MAX_ERROR - 1]}…")
-    return before.with_reminder(name, reminder.postponed(seconds, now, failed=failed))

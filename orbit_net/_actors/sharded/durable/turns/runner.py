@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._actors.actor_stats import emit_reminder
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header, read_header
+from orbit_net._actors.classes.records import schedule
 from orbit_net._actors.classes.records.document import Snapshot
 from orbit_net._actors.sharded.durable.turns import decisions, repair_turns
 from orbit_net._actors.sharded.durable.turns.decisions import Action
@@ -285,7 +286,7 @@ class DurableRunner:
     def method_of(self, turn: Turn) -> str:
         """Return the invoked method, or that of the due reminder."""
         method = turn.invocation.method
-        if method == REMIND and (due := decisions.due_reminder(self._storage.snapshot.document, self.host.now())):
+        if method == REMIND and (due := schedule.due_reminder(self._storage.snapshot.document, self.host.now())):
             return due[1].method
         return method
 
@@ -534,8 +535,8 @@ class DurableRunner:
     async def _remind(self, context: TurnContext) -> InvocationResult:
         """Fire the earliest reminder if it is due, and return whether another one is."""
         storage, now = self._storage, self.host.now()
-        before = decisions.with_corrected_reminders(context.document, now)
-        due = decisions.due_reminder(before, now)
+        before = schedule.with_corrected_reminders(context.document, now)
+        due = schedule.due_reminder(before, now)
         if due is None:
             return (None if before is context.document else await storage.save(before)) or InvocationValue("false")
         name, reminder = self._fired = due
@@ -555,8 +556,8 @@ class DurableRunner:
                 _log.warning(text, name, self.reference, reminder.backoff(), failure.description, extra=extra)
             elif context.transaction is not None:
                 self._locks.keep_age(reminder.method, context.transaction.aged(NO_HEADER, seconds))
-            failure = await storage.save(decisions.after_failed_reminder(before, name, failure, self.host.now()))
-        is_due = decisions.due_reminder(storage.snapshot.document, self.host.now()) is not None
+            failure = await storage.save(schedule.after_failed_reminder(before, name, failure, self.host.now()))
+        is_due = schedule.due_reminder(storage.snapshot.document, self.host.now()) is not None
         return failure or InvocationValue(write_json(is_due))
 
     def back_off(self, blocked: float) -> None:

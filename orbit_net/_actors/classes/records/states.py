@@ -1,0 +1,37 @@
+"""Reads the state in a record for a program that is not its actor. No I/O."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.classes.records.document import parse_record, read_document
+from orbit_net._base.strict_json import read_json
+from orbit_net.errors import ConfigurationError, DecodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+def state_reader(actor_type: type | str) -> Callable[[str, str], Any]:
+    """Return a function from an actor's ID and record to its state: an object for a class, and JSON for a name."""
+    if isinstance(actor_type, str):
+        return lambda actor, text: read_json(text)["state"]
+    definition = ActorDefinition.of(actor_type)
+    if not definition.stateful:
+        raise ConfigurationError(f"{actor_type.__name__} has no state")
+    return partial(_read, definition)
+
+
+def _read(definition: ActorDefinition, actor: str, text: str) -> Any:
+    try:
+        stored = read_document(parse_record(text.encode()), definition).state or definition.state.default()
+        try:
+            return definition.state.read(stored)
+        except Mismatch:  # a newer class may have added fields
+            return definition.state.read(stored, UnknownFields())
+    except Mismatch as error:
+        raise DecodeError(f"cannot read the stored state of {actor}: {error}") from None

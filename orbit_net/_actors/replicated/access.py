@@ -1,0 +1,114 @@
+"""The methods by which a program reaches the actors of its own ``EmbeddedNode``. A cluster client has the same."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+import anyio
+
+from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.client.states import StateIterator
+from orbit_net._actors.state.listing import KeyIterator
+from orbit_net._base.aio.lifecycle import Openable
+from orbit_net.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Sequence
+    from uuid import UUID
+
+    from orbit_net._actors.classes.actor import Actor as Stateful
+    from orbit_net._actors.client.reference import ActorRef
+    from orbit_net._actors.replicated.engine import GroupActors
+    from orbit_net._actors.replicated.states import GroupStates
+    from orbit_net._base.validation import Timeout
+    from orbit_net.model import Int32Key, Key
+
+Actor = TypeVar("Actor")
+State = TypeVar("State")
+
+
+class ActorAccess(Openable):
+    """The part of a node that calls and reads the actors of its Raft group."""
+
+    @abstractmethod
+    def _engine(self) -> GroupActors:
+        """Return the node's actor classes. Raises :class:`ConfigurationError` if it has none."""
+
+    @abstractmethod
+    def _open_states(self) -> GroupStates:
+        """Return the group's states. Raises :class:`ConfigurationError` unless the node is an open member."""
+
+    def actor(
+        self,
+        actor_class: type[Actor],
+        key: Key | str | int | UUID | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotency_key: str | None = None,
+    ) -> Actor:
+        """Return a typed proxy of an actor of the group. Each call applies at most once, and once if it returns.
+
+        A repetition with the same ``idempotency_key`` returns the first result, on any node, for 24 hours. ``timeout``
+        limits each call, by default to 30 s.
+        """
+        proxy: Actor = self._engine().proxy(actor_class, key, timeout, idempotency_key)
+        return proxy
+
+    def ref(
+        self,
+        actor_type: type | str,
+        key: Key | str | int | UUID | None = None,
+        *,
+        timeout: Timeout = None,
+        idempotent: Sequence[str] = (),
+    ) -> ActorRef:
+        """Return a handle that invokes an actor's methods by name. ``idempotent`` matters only to a client's."""
+        return self._engine().ref(actor_type, key, timeout)
+
+    def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
+        """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ActorNode.keys`."""
+        states = self._open_states()
+
+        async def read(name: str, prefix: str, after: str) -> tuple[list[str], str]:
+            found, after = await states.list(name, prefix, after)
+            return [each.actor for each in found], after
+
+        return KeyIterator(read, actor_type if isinstance(actor_type, str) else name_of(actor_type), prefix)
+
+    @overload
+    def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over ``(key, state)`` for the stored actors of a type, in the order of :meth:`keys`.
+
+        All states are those of one instant, after every call that returned before the iteration began. It holds up no
+        call, and need not be closed. For the name of a class or of a replicated participant, the states are JSON.
+        Iterating raises :class:`StorageError` without a leader.
+        """
+        return StateIterator(self._open_states().scan, actor_type, prefix)
+
+    @overload
+    def watch(
+        self, actor_type: type[Stateful[State]], *, prefix: str = ""
+    ) -> AsyncIterator[tuple[Any, State | None]]: ...
+
+    @overload
+    def watch(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def watch(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over ``(key, state)`` for the stored actors of a type, and then for each change.
+
+        The state is None after a deletion. A slow reader skips states, but always gets an actor's last one. The changes
+        of one transaction arrive one by one. It waits while the node has no leader, and raises once the node has
+        stopped. A cancelled wait loses no change, and the iterator need not be closed.
+        """
+        return StateIterator(self._open_states().watch, actor_type, prefix, self._resumes_watch)
+
+    async def _resumes_watch(self, error: Exception) -> bool:
+        self._open_states().view.node.running()
+        await anyio.sleep(0.1)
+        return isinstance(error, StorageError)

@@ -1,0 +1,218 @@
+"""Takes a call on any voter, and submits it to the group until it has an outcome or its time is over."""
+
+from __future__ import annotations
+
+from itertools import count
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import anyio
+
+from orbit_net._actors.classes.encoding.conversion import visiting
+from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.classes.header import LANES
+from orbit_net._actors.classes.records.fingerprint import Fingerprint
+from orbit_net._actors.classes.turn import tagged
+from orbit_net._actors.replicated.executor import key_field
+from orbit_net._actors.replicated.holds import Line
+from orbit_net._actors.replicated.rows import LANE
+from orbit_net._actors.replicated.step import Lack
+from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.store import MAX_ID
+from orbit_net._base.aio.backend import current_backend
+from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey, digest
+from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.raft.forwarding.core import ResentTooOften
+from orbit_net._transports.streams.failure import refusal
+from orbit_net._transports.streams.reply_to import DEADLOCK, SAVE_FAILED, SETTLED
+from orbit_net.errors import NotLeader, OutcomeUnknown, Overloaded, ProposalDropped, RaftError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._actors.classes.actor_class import ActorClass
+    from orbit_net._actors.classes.header import Header
+    from orbit_net._actors.replicated.holds import Holds
+    from orbit_net._actors.replicated.voters import VoterCode
+    from orbit_net._transports.common.replication import Outcome
+    from orbit_net._transports.raft.system_client import SystemClient
+    from orbit_net.model import AddressableReference, Invocation, InvocationFailure
+
+_PAUSE: Final = 0.05
+"""Seconds before a call is submitted again that the leader has not run."""
+_SHORT_ID: Final = MAX_ID // 16
+"""Characters of a type and a key that certainly fit an ID, although each may need twelve there."""
+_REUSED: Final = "the idempotency key was already used with another method or other arguments"
+_HELD: Final = "a reminder of an actor that it needs is still running"
+_CYCLE: Final = "deadlock: the call needs an actor whose reminder is waiting for this one"
+_BLOCKING: Final = (
+    "the call was not run, and is not sent again: two Raft leaders have stopped responding while they had it. Its "
+    "method, or that of a concurrent call, may block the event loop: see their logs"
+)
+
+
+class _Held(NamedTuple):
+    """The leader has turned a call away, because a reminder holds the actor in this row."""
+
+    row: str
+
+
+class Call:
+    """One call, which must have an outcome by ``deadline``.
+
+    Attributes:
+        patience: The seconds for which it waits for a leader that can run it, and again for that leader's response.
+        waiter: The row of the actor whose reminder makes it.
+    """
+
+    __slots__ = ("deadline", "header", "invocation", "patience", "waiter")
+
+    def __init__(
+        self, invocation: Invocation, header: Header, deadline: float, patience: float = inf, waiter: str = ""
+    ) -> None:
+        self.invocation = invocation
+        self.header = header
+        self.deadline = deadline
+        self.patience = patience
+        self.waiter = waiter
+
+    def not_run(self, obstacle: str) -> Overloaded:
+        """Return the error of a call that has certainly not run."""
+        return Overloaded(f"{self.invocation.reference}.{self.invocation.method} timed out and was not run: {obstacle}")
+
+
+class Calls:
+    """The calls that the member ``name`` of ``group`` takes. Its ``classes`` need not be the leader's."""
+
+    def __init__(
+        self, name: str, group: SystemClient, classes: Mapping[str, ActorClass], voters: VoterCode, holds: Holds
+    ) -> None:
+        self._name = name
+        self._group = group
+        self._classes = classes
+        self._voters = voters
+        self._holds = holds
+        self._reentrant = {(kind, method) for kind, each in classes.items() for method in each.reentrant}
+        self._numbers = count()
+        self._lines: dict[AddressableReference, Line] = {}
+
+    async def run(self, call: Call) -> str | InvocationFailure:
+        """Return a call's result as JSON, or its failure.
+
+        Raises :class:`Overloaded` if it has not run, and :class:`OutcomeUnknown` if it may have.
+        """
+        reference, number = call.invocation.reference, next(self._numbers)
+        if call.waiter or (self._reentrant and (reference.addressable_type, call.invocation.method) in self._reentrant):
+            return await self._run_out_of_line(call)
+        if self._lines and reference in self._lines:
+            return await self._run_in_line(call, number, was_held=False)
+        result = await self._submit(call, self._name, resumes=False)
+        return await self._run_in_line(call, number, was_held=True) if isinstance(result, _Held) else result
+
+    async def _run_in_line(self, call: Call, number: int, *, was_held: bool) -> str | InvocationFailure:
+        reference = call.invocation.reference
+        while True:
+            line = self._lines.setdefault(reference, Line())
+            line.is_blocked |= was_held
+            line.enter(number)
+            try:
+                with anyio.CancelScope(deadline=call.deadline) as waiting:
+                    await anyio.sleep(_PAUSE if was_held else 0)
+                    await line.wait_first(number)
+                if waiting.cancelled_caught:
+                    raise call.not_run(_HELD)
+                while line.is_blocked:
+                    if not isinstance(result := await self._submit(call, self._name, resumes=True), _Held):
+                        line.is_blocked = False
+                        return result
+                    if anyio.current_time() + _PAUSE >= call.deadline:
+                        raise call.not_run(_HELD)
+                    await anyio.sleep(_PAUSE)
+                    await line.wait_first(number)
+            finally:
+                line.leave(number)
+                if not line.numbers:
+                    del self._lines[reference]
+            if not isinstance(result := await self._submit(call, self._name, resumes=False), _Held):
+                return result
+            was_held = True
+
+    async def _run_out_of_line(self, call: Call) -> str | InvocationFailure:
+        """Run a call that must not wait behind others: they may be waiting for its own reminder."""
+        while isinstance(result := await self._submit(call, "", resumes=False), _Held):
+            if self._holds.leads_to(result.row, call.waiter):
+                return refusal(_CYCLE, DEADLOCK)
+            if anyio.current_time() + _PAUSE >= call.deadline:
+                raise call.not_run(_HELD)
+            with self._holds.waiting(call.waiter, result.row):
+                await anyio.sleep(_PAUSE)
+        return result
+
+    async def _submit(self, call: Call, member: str, *, resumes: bool) -> str | InvocationFailure | _Held:
+        invocation, header, now = call.invocation, call.header, current_backend().clock
+        reference = invocation.reference
+        field = key_field(reference)
+        if len(reference.addressable_type) + len(str(field)) > _SHORT_ID and len(id_of(reference)) > MAX_ID:
+            return refusal(f"the actor's type and key exceed {MAX_ID:,} characters, with their escapes")
+        lane = (
+            (f"{LANE}{header.caller}/{header.sequence % LANES}", header.sequence, header.repeated)
+            if header.slot
+            else None
+        )
+        what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
+        request = "call", *what, lane, member, resumes
+        key = self._key(invocation, header) if header.key else None
+        send_by = min(call.deadline, now() + call.patience)
+        deadline = min(call.deadline, send_by + call.patience)
+        while True:
+            try:
+                if not self._group.is_usable:
+                    await self._group.wait_usable(max(0.0, send_by - now()))
+                outcome = await self._group.submit(request, key, deadline - now(), send_by, resends=1)
+            except OutcomeUnknown:
+                raise
+            except ResentTooOften:
+                return refusal(_BLOCKING, SAVE_FAILED)
+            except (NotLeader, ProposalDropped) as error:
+                obstacle = str(error)
+            except RaftError as error:  # the node has stopped
+                raise Overloaded(f"{reference}.{invocation.method} was not run: {error}") from error
+            else:
+                if (result := self._result_of(outcome)) is not None:
+                    return result
+                obstacle = "the Raft leader is starting, or lacks the code for it"
+            if now() + _PAUSE >= send_by:
+                raise call.not_run(obstacle)
+            await anyio.sleep(_PAUSE)
+
+    def _result_of(self, outcome: Outcome) -> str | InvocationFailure | _Held | None:
+        """Return None if another leader may run the call."""
+        verdict, result, _ = outcome
+        if verdict is Verdict.SUCCEEDED or verdict is Verdict.REPEATED:
+            return str(result)
+        if verdict is Verdict.KEY_REUSED:
+            return refusal(_REUSED, SETTLED)
+        if verdict is not Verdict.FAILED:
+            return refusal(f"nothing was saved: {result}", SAVE_FAILED)
+        if result is None:  # that leader is starting
+            return None
+        if result[0] == "failed":
+            return refusal(*result[1:])
+        if result[0] == "held":
+            return _Held(result[1])
+        reason = self._voters.why_nowhere(Lack(*result[1:]))
+        return None if reason is None else refusal(reason)
+
+    def _key(self, invocation: Invocation, header: Header) -> IdempotencyKey:
+        name = f"actor/{id_of(invocation.reference)}/{header.key}"
+        return IdempotencyKey(name, self._fingerprint(invocation, header.tags), DEFAULT_TTL)
+
+    def _fingerprint(self, invocation: Invocation, tags: str) -> str:
+        try:
+            actor_class = self._classes[invocation.reference.addressable_type]
+            sent: Any = tagged(*actor_class.bind(invocation), tags)
+            method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
+            arguments = visiting(unknown, method.decode, *sent)
+            return Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None).canonical
+        except Exception:  # noqa: BLE001 - the leader reports invalid arguments, or has other code
+            return digest(f"{invocation.method}\n{invocation.arguments}".encode(errors="replace").hex())

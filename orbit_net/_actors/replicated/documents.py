@@ -1,0 +1,75 @@
+"""Converts between the rows of actors and documents of the leader's classes. No I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.records.document import Document, expecting_document, parse_record, read_document
+from orbit_net._actors.classes.records.reminders import CLOCK_STEP
+from orbit_net._actors.replicated.rows import CLOCK, RECORD, due_row
+from orbit_net._actors.state.store import MAX_STATE
+from orbit_net._base.lru import BoundedDict
+
+if TYPE_CHECKING:
+    from orbit_net._actors.classes.definition import ActorDefinition
+    from orbit_net._transports.common.replication import Read
+
+EMPTY: Final = Document()
+_SMALL: Final = 2_048
+"""Characters of a row of which many are cached. So the cache needs at most about 100 MB."""
+
+
+class NewerSchema(Exception):
+    """A row has a later ``schema_version`` than the leader's class."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(version)
+        self.version = version
+
+
+class Documents:
+    """Caches the documents of recent texts, since checking a text costs as much as the rest of a call."""
+
+    def __init__(self) -> None:
+        self._small: BoundedDict[str, tuple[str, Document]] = BoundedDict(16_384)
+        self._large: BoundedDict[str, tuple[str, Document]] = BoundedDict(32)
+
+    def clear(self) -> None:
+        """Discard the cache, because a definition has changed."""
+        self._small.clear()
+        self._large.clear()
+
+    def read(self, row: str, text: str | None, definition: ActorDefinition) -> Document:
+        """Return a row's document. Raises :class:`NewerSchema`, :class:`Mismatch` or the error of an upgrade step."""
+        if text is None:
+            return EMPTY
+        cached = (self._small if len(text) <= _SMALL else self._large).get(row)
+        if cached is not None and cached[0] == text:
+            return cached[1]
+        stored = parse_record(text.encode())
+        with expecting_document():
+            version = int(stored["schema"])
+        if version > definition.version and stored.get("state") is not None:
+            raise NewerSchema(version)
+        return read_document(stored, definition)
+
+    def writes(
+        self, row: str, before: Document, after: Document, definition: ActorDefinition, read: Read
+    ) -> dict[str, str | None]:
+        """Return the rows that replace an actor's document. Raises :class:`Mismatch` if it is too large."""
+        text = None
+        if after.state is not None or after.reminders:
+            text = after.text(definition.version)
+            if 4 * len(text) > MAX_STATE and (size := len(text.encode())) > MAX_STATE:
+                raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
+            (self._small if len(text) <= _SMALL else self._large)[row] = text, after
+        writes = {row: text}
+        if before.reminders and before.due is not None:
+            writes[due_row(before.due, row.removeprefix(RECORD))] = None
+        if after.reminders and after.due is not None:
+            since = max(each.since or 0 for each in after.reminders.values())
+            writes[due_row(after.due, row.removeprefix(RECORD))] = str(since)
+            if since > int(read(CLOCK) or 0) + CLOCK_STEP:
+                writes[CLOCK] = str(since)
+        return writes

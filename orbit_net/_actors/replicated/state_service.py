@@ -1,0 +1,156 @@
+"""``orbit.node.StateService`` on a member of a Raft group, which also serves scans and watches."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import anyio
+from grpclib.const import Status
+from grpclib.exceptions import GRPCError
+
+from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state_service import StateService, reading
+from orbit_net.errors import ConfigurationError, Overloaded, RaftError, StorageError
+from orbit_net.proto.orbit.node import ReadStatesRequest, ReadStatesResponse, StateRow
+from orbit_net.server import current_call
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+
+    from orbit_net._actors.classes.repair import Outcome, Repair
+    from orbit_net._actors.classes.schema.guard import SchemaGuard
+    from orbit_net._actors.client.states import Page, Pages
+    from orbit_net._actors.replicated.engine import GroupActors
+    from orbit_net._actors.replicated.states import GroupStates
+    from orbit_net._actors.state.listing import Listed
+    from orbit_net._actors.state.store import Record, StateStore
+    from orbit_net.model import AddressableReference
+
+_IDLE: Final = 4.0
+"""Seconds after which an idle watch gets an empty page, or ends if its node has no leader."""
+
+
+class GroupStateKeeper:
+    """The ``StateKeeper`` of a member. ``actors`` is None if it has only participants.
+
+    It imports the package of actor classes on first use.
+    """
+
+    def __init__(self, states: GroupStates, actors: GroupActors | None) -> None:
+        self.node_id = states.view.node.node_id
+        self._states = states
+        self._actors = actors
+
+    def store(self) -> StateStore:
+        """Return the actors' rows."""
+        return self._states.store
+
+    async def is_unused(self) -> bool:
+        """Return False, since the table always exists."""
+        return False
+
+    def classes(self) -> Mapping[str, type]:
+        """Return this node's classes."""
+        classes = {} if self._actors is None else self._actors.classes
+        return {name: each.definition.actor_class for name, each in classes.items()}
+
+    def schemas(self) -> SchemaGuard:
+        """Return their schemas."""
+        if self._actors is None:
+            raise GRPCError(Status.FAILED_PRECONDITION, f"{self.node_id} has no actor classes")
+        return self._actors.schemas
+
+    def is_hosted(self, actor_type: str) -> bool:
+        """Return whether any voter has a class."""
+        return self._actors is not None and bool(self._actors.voters.of_type(actor_type))
+
+    async def other_writers(self, actor_type: str, schema: str) -> list[str]:
+        """Return a message for each voter that has last started with another schema."""
+        codes = {} if self._actors is None else self._actors.voters.of_type(actor_type)
+        return [f"{voter} runs another version of the class" for voter, code in codes.items() if code.schema != schema]
+
+    async def repair(self, reference: AddressableReference, repair: Repair) -> Outcome:
+        """Apply a repair."""
+        from orbit_net._actors.classes.repair import Outcome, apply  # noqa: PLC0415 - see the class
+
+        name = reference.addressable_type
+        if (participants := self._states.participants(name)) is not None:
+            with reading():
+                return Outcome(Status.OK.name, version=await participants.repair(reference, repair))
+        known = None if self._actors is None or not self._actors.is_admitted else self._actors.classes.get(name)
+        return await apply(
+            self._states.store, id_of(reference), repair, None if known is None else known.definition, None
+        )
+
+
+class GroupStateService(StateService):
+    """``check_reader`` raises unless the caller may list, scan and watch."""
+
+    def __init__(
+        self,
+        states: GroupStates,
+        actors: GroupActors | None,
+        check_operator: Callable[[], None],
+        check_reader: Callable[[], None],
+    ) -> None:
+        super().__init__(GroupStateKeeper(states, actors), check_operator)
+        self._states = states
+        self._check = check_reader
+
+    def _check_reader(self) -> None:
+        self._check()
+
+    async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
+        return await self._states.list(actor_type, prefix, after, limit)
+
+    async def _load(self, reference: AddressableReference) -> Record | None:
+        participants = self._states.participants(reference.addressable_type)
+        return await (super()._load(reference) if participants is None else participants.load(reference))
+
+    async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
+        """Send the pages of a scan or a watch."""
+        self._check_reader()
+        if not request.type:
+            raise GRPCError(Status.INVALID_ARGUMENT, "the request has no actor type")
+        try:
+            states = self._states
+            pages = await (states.watch if request.watch else states.scan)(request.type, request.prefix)
+            source = _Followed(pages, states) if request.watch else pages
+            while True:
+                rows, is_current = await source.next_page()
+                sent = [StateRow(id=actor, record=text or "") for actor, text in rows]
+                yield ReadStatesResponse(rows=sent, is_current=is_current)
+                if is_current and not request.watch:
+                    return
+        except (StorageError, RaftError) as error:
+            raise GRPCError(Status.UNAVAILABLE, str(error)) from error
+        except Overloaded as error:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from error
+        except ConfigurationError as error:
+            raise GRPCError(Status.NOT_FOUND, str(error)) from error
+
+
+class _Followed:
+    """The pages of the current call's watch, which ends when its node drains or is cut off."""
+
+    def __init__(self, pages: Pages, states: GroupStates) -> None:
+        self._pages = pages
+        self._states = states
+        self._waiting: anyio.CancelScope | None = None
+        self._is_draining = False
+        current_call().on_drain(self._drain)
+
+    def _drain(self) -> None:
+        self._is_draining = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    async def next_page(self) -> Page:
+        if not self._is_draining:
+            with anyio.move_on_after(_IDLE) as self._waiting:
+                return await self._pages.next_page()
+        if self._is_draining:
+            raise GRPCError(Status.UNAVAILABLE, "the node is shutting down")
+        if self._states.view.node.get_leader() is None:
+            raise GRPCError(Status.UNAVAILABLE, "the node has no Raft leader")
+        return [], False

@@ -1,0 +1,330 @@
+"""One call or reminder of an actor on the leader, with all the calls that it makes. No I/O of its own."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias
+
+import anyio
+
+from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.header import NO_HEADER, Header
+from orbit_net._actors.classes.turn import Turn, tagged
+from orbit_net._actors.replicated.documents import NewerSchema
+from orbit_net._actors.replicated.rows import RECORD
+from orbit_net._actors.state.ids import id_of
+from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._transports.streams.chain import CurrentInvocation, calling, comes_back
+from orbit_net._transports.streams.failure import exception_for, failure_of, is_declared, refusal
+from orbit_net._transports.streams.reply_to import ABORTED
+from orbit_net.errors import ConfigurationError, InvocationFailed
+from orbit_net.model import InvocationFailure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from uuid import UUID
+
+    from orbit_net._actors.classes.actor_class import ActorClass
+    from orbit_net._actors.classes.records.document import Document
+    from orbit_net._actors.classes.records.reminders import Reminder
+    from orbit_net._actors.classes.schema.guard import SchemaGuard
+    from orbit_net._actors.replicated.documents import Documents
+    from orbit_net._actors.replicated.holds import Holds
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.common.replication import Read
+    from orbit_net.model import AddressableReference, Invocation, Key
+
+_log: Final = logging.getLogger("orbit_net.messaging")
+
+_Arguments: TypeAlias = "tuple[Sequence[Any], Mapping[str, Any]]"
+
+_WITH_TAGS: Final = Header(tags="null")
+
+
+class Engine(Protocol):
+    """The parts of a node that a step uses."""
+
+    classes: Mapping[str, ActorClass]
+    documents: Documents
+    holds: Holds
+    schemas: SchemaGuard
+    clock: Callable[[], float]
+    """Returns the seconds since the epoch."""
+
+    def proxy(
+        self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
+    ) -> Any:
+        """Return a proxy of an actor."""
+
+
+class Lack(NamedTuple):
+    """The code that a call needs, and that the leader does not have. The class needs at least ``version``."""
+
+    actor_type: str
+    method: str
+    version: int = 0
+
+
+def _refused(feature: str) -> InvocationFailed:
+    return InvocationFailed(f"an actor in a Raft group has no {feature}: run the class on an OrbitNode")
+
+
+class _Instance:
+    """The owner of one turn's instance."""
+
+    __slots__ = ("clock", "definition", "proxy", "reference")
+
+    def __init__(self, engine: Engine, actor_class: ActorClass, reference: AddressableReference) -> None:
+        self.reference = reference
+        self.definition = actor_class.definition
+        self.clock = engine.clock
+        self.proxy = engine.proxy
+
+
+class _Unfenced(CurrentInvocation):
+    __slots__ = ()
+
+    @property
+    def fence(self) -> NoReturn:
+        """No number could order the attempts of a call, of which only one commits."""
+        raise _refused("fencing token")
+
+
+class GroupTurn(Turn):
+    """The turn of one actor in ``step``."""
+
+    __slots__ = ("is_atomic", "step")
+
+    def __init__(self, owner: Any, document: Document, step: Step) -> None:
+        super().__init__(owner, document)
+        self.step = step
+        self.is_atomic = False
+        """Whether a transactional method is running."""
+
+    def invocation(self) -> CurrentInvocation:
+        """Return what the running code may know about itself."""
+        return _Unfenced(self.reference, None)
+
+    @contextmanager
+    def atomically(self, name: str) -> Iterator[None]:
+        """Run a transactional method. If it fails after a change, the turn is ``aborted``."""
+        was_atomic, before = self.is_atomic, (self.changes(), self.step.changes)
+        self.is_atomic = True
+        try:
+            yield
+        except BaseException as error:
+            if (self.changes(), self.step.changes) != before:
+                self.abort(name, error)
+            raise
+        finally:
+            self.is_atomic = was_atomic
+
+    def set_timer(
+        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None
+    ) -> NoReturn:
+        """Refuse a timer, which would need an instance that outlives its call."""
+        raise _refused("timers")
+
+    def cancel_timer(self, name: str) -> None:
+        """Do nothing, since there is no timer."""
+
+    def deactivate(self) -> None:
+        """Do nothing, since the instance ends with its call."""
+
+
+class Step:
+    """Runs turns on top of the rows that ``read`` returns. Only the step of a held actor's reminder ``may_wait``.
+
+    Attributes:
+        changes: The number of turns that have changed a document.
+        lack: Set if the outcome means nothing, because this leader cannot run the call.
+        held: The row of a held actor that it has reached. The outcome then means nothing either.
+    """
+
+    __slots__ = (
+        "_documents", "_engine", "_failure", "_is_transaction", "_read", "_turns", "changes", "held", "lack", "may_wait"
+    )  # fmt: skip
+
+    def __init__(self, engine: Engine, read: Read, *, may_wait: bool = False) -> None:
+        self._engine = engine
+        self._read = read
+        self._turns: list[GroupTurn] = []
+        self._is_transaction = False
+        self._failure = ""
+        self._documents: dict[str, tuple[Document, Document, ActorClass]] = {}
+        """The stored document of each changed actor, and its new one."""
+        self.may_wait = may_wait
+        self.changes = 0
+        self.lack: Lack | None = None
+        self.held: str | None = None
+
+    def change(self, row: str, before: Document, after: Document, actor_class: ActorClass) -> None:
+        """Replace an actor's document, which :meth:`load` has returned as ``before``."""
+        self._documents[row] = self._documents[row][0] if row in self._documents else before, after, actor_class
+        self.changes += 1
+
+    def writes(self) -> dict[str, str | None]:
+        """Return the changed rows. Raises :class:`Mismatch` for a state that is too large."""
+        writes: dict[str, str | None] = {}
+        for row, (before, after, actor_class) in self._documents.items():
+            writes.update(self._engine.documents.writes(row, before, after, actor_class.definition, self._read))
+            self._engine.schemas.written.add(actor_class.name)
+        return writes
+
+    def end(self) -> None:
+        """End the turns that still run. The rest of their methods, and their tasks, can then reach no actor."""
+        for turn in self._turns:
+            turn.end()
+
+    async def call(self, caller: GroupTurn, invocation: Invocation, tags: str) -> str:
+        """Return the result of a call that a turn makes. Raises as a call of another node's actor would."""
+        reference = invocation.reference
+        if caller.over:
+            raise ConfigurationError(
+                f"cannot call {reference}: the turn of {caller.reference} is over. In a Raft group, a method awaits "
+                "other actors one at a time, and starts no task"
+            )
+        self._is_transaction = self._is_transaction or caller.is_atomic
+        if not self._is_transaction:
+            raise InvocationFailed(
+                f"cannot call {reference} outside a transaction: in a Raft group, mark the calling method as "
+                "@transactional. Or run the class on an OrbitNode"
+            )
+        try:
+            result = await self.run(invocation, tags)
+        finally:
+            calling.set(caller)
+        if isinstance(result, str):
+            return result
+        error = exception_for(invocation, result)
+        self._failure = self._failure or f"the transaction was aborted: the call of {reference} failed: {error}"
+        raise error
+
+    async def run(self, invocation: Invocation, tags: str) -> str | InvocationFailure:
+        """Run a turn, and return its result as JSON or its failure."""
+        reference, name = invocation.reference, invocation.method
+        actor_class = self._engine.classes.get(reference.addressable_type)
+        if actor_class is None or name not in actor_class.public_methods:
+            self.lack = self.lack or Lack(reference.addressable_type, name)
+            return refusal("the leader lacks the method")
+        is_reentrant = name in actor_class.reentrant
+        if not is_reentrant and any(turn.reference == reference for turn in self._turns):
+            return refusal(comes_back(reference))
+        row = RECORD + id_of(reference)
+        before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
+        if isinstance(before, InvocationFailure):
+            return before
+        arguments = partial(_arguments, actor_class, invocation, tags)
+        result, after = await self._turn(
+            actor_class, reference, before, name, arguments, _WITH_TAGS if tags else NO_HEADER
+        )
+        if isinstance(result, str) and (after.state is not before.state or after.reminders != before.reminders):
+            if is_reentrant:
+                return refusal(f"nothing was saved: {name} is @reentrant, so it must not change state or reminders")
+            self.change(row, before, after, actor_class)
+        return result
+
+    async def fire(
+        self,
+        actor_class: ActorClass,
+        reference: AddressableReference,
+        stored: Document,
+        fired: Document,
+        reminder: Reminder,
+    ) -> InvocationFailure | None:
+        """Run a reminder on ``fired``, which is the ``stored`` document after its removal or with its next time."""
+        arguments = partial(_reminder_arguments, reminder)
+        result, after = await self._turn(actor_class, reference, fired, reminder.method, arguments, NO_HEADER)
+        if not isinstance(result, str):
+            return result
+        self.change(RECORD + id_of(reference), stored, after, actor_class)
+        return None
+
+    def load(
+        self,
+        row: str,
+        actor_class: ActorClass,
+        reference: AddressableReference,
+        method: str,
+        *,
+        is_reentrant: bool = False,
+    ) -> Document | InvocationFailure:
+        """Return an actor's document, with this step's changes unless it is for a re-entrant method."""
+        if not is_reentrant:
+            if row in self._documents:
+                return self._documents[row][1]
+            if row in self._engine.holds.rows and not self.may_wait:
+                self._engine.holds.rows[row].has_turned_away = True
+                self.held = self.held or row
+                return refusal("its reminder is running")
+        try:
+            return self._engine.documents.read(row, self._read(row), actor_class.definition)
+        except NewerSchema as newer:
+            self.lack = self.lack or Lack(reference.addressable_type, method, newer.version)
+            return refusal("the leader's class is too old")
+        except Mismatch as error:
+            return refusal(f"cannot load the stored state of {reference}: {error}")
+        except Exception as error:  # noqa: BLE001 - from an upgrade step, or the code of the state's classes
+            _log.error("failed to load the stored state of %s", reference, exc_info=True)
+            return failure_of(f"loading the stored state of {reference}", error)
+
+    async def _turn(
+        self,
+        actor_class: ActorClass,
+        reference: AddressableReference,
+        document: Document,
+        name: str,
+        arguments: Callable[[Turn], _Arguments],
+        header: Header,
+    ) -> tuple[str | InvocationFailure, Document]:
+        turn, has_returned = GroupTurn(_Instance(self._engine, actor_class, reference), document, self), False
+        calling.set(turn)
+        self._turns.append(turn)
+        try:
+            placed, named = arguments(turn)
+            actor = actor_class.make(reference)
+            actor._orbit_owner = turn.owner  # noqa: SLF001 - reserved for this
+            value = await getattr(actor, name)(*placed, **named)
+            has_returned = True
+            result = actor_class.definition.method(name).result_text(value, header, turn.unknown)
+            document = turn.finish(None, may_save=name not in actor_class.reentrant)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # also SystemExit, which would stop each leader in turn
+            if self.may_wait and anyio.current_effective_deadline() == -inf:
+                raise
+            if not (is_declared(error) or turn.over or self.lack or self.held):
+                cause = error.raised if isinstance(error, Mismatch) else None
+                _log.error("actor method %s.%s failed", reference, name, exc_info=cause or error)
+            if has_returned and isinstance(error, Mismatch):
+                return refusal(f"nothing was saved, because {name} left an invalid {error}"), document
+            return failure_of("the invocation", error), document
+        finally:
+            self._turns.pop()
+            turn.end()
+        if reason := turn.aborted or self._failure:
+            return refusal(reason, ABORTED), document
+        return result, document
+
+
+def _reminder_arguments(reminder: Reminder, turn: Turn) -> _Arguments:
+    """Return a reminder's arguments. Raises :class:`InvocationFailed`, or an error of their classes."""
+    try:
+        method = turn.owner.definition.method(reminder.method)
+        method.parameters.check(reminder.arguments, {})
+        given = read_json(write_json(reminder.arguments))  # a copy, which the method may change
+        return turn.decoded(method, *tagged(given, {}, write_json(reminder.tags)), is_tagged=True)
+    except (ValueError, TypeError) as error:
+        raise InvocationFailed(f"it does not fit the class: {error}") from None
+
+
+def _arguments(actor_class: ActorClass, invocation: Invocation, tags: str, turn: Turn) -> _Arguments:
+    """Return a call's arguments. Raises :class:`InvocationFailed`, or an error of their classes."""
+    method = actor_class.definition.method(invocation.method)
+    try:
+        return turn.decoded(method, *tagged(*actor_class.bind(invocation), tags), is_tagged=bool(tags))
+    except Mismatch as error:
+        raise InvocationFailed(f"invalid argument {error}") from None

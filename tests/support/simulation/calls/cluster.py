@@ -1,0 +1,126 @@
+"""A simulated group with actor classes: its nodes, its run under faults, and the checks at its end."""
+
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from unittest import mock
+from zlib import crc32
+
+from orbit_net._actors.client import cluster_client
+from orbit_net._actors.replicated.rows import DUE
+from orbit_net._transports.raft.consensus import node_of
+from orbit_net.node import EmbeddedNode
+from support.simulation.calls.clients import Clients
+from support.simulation.calls.history import History
+from support.simulation.calls.program import Ledger
+from support.simulation.group import cluster as group
+from support.simulation.group.faults import GroupFaults
+from support.simulation.group.machines import DATA, on_simulated_machines
+from support.simulation.group.member import RAFT, Member
+from support.simulation.violation import InvariantViolation
+
+__all__ = ["Cluster"]
+
+
+class ActorMember(Member):
+    """A voter that runs the ledgers."""
+
+    def _build(self):
+        cluster = self._cluster
+        return EmbeddedNode(
+            self.name,
+            {name: each.address for name, each in cluster.members.items()},
+            data=DATA,
+            actors={Ledger: lambda reference: Ledger(self._on_turn)},
+            insecure=True,
+            raft=replace(RAFT, snapshot_threshold=cluster.variant.snapshot_threshold),
+        )
+
+    def _on_turn(self, effect):
+        self._cluster.ambush(self)
+        if effect is not None:
+            self._cluster.history.effects.append(effect)
+
+    def unfinished(self):
+        """Return the reminders that have yet to fire."""
+        if not self.is_ready:
+            return [f"{self.name} is not ready"]
+        return [row for row in node_of(self.node.raft).system.table if row.startswith(DUE)]
+
+
+class Faults(GroupFaults):
+    """The faults of a group, which spare the machines of the clients."""
+
+    def _host(self):
+        return self._random.choice(self._cluster.voters).host
+
+    def delay_attempts(self, client):
+        """Cut a follower off just after a client's calls have reached it, and make the client send them again."""
+        followers = [each for each in self._cluster.voters if each not in self._leaders()]
+        delay = self._random.uniform(0.0005, 0.004)
+        self.world.after(delay, self.strike, partial(self.isolate, self._random.choice(followers).host, 1.5))
+        self.world.after(delay + 0.001, self.strike, partial(self.reset, client))
+
+
+class Cluster(group.Cluster):
+    """The nodes and the clients of one seed. Every third has steps of a wall clock."""
+
+    def __init__(self, seed):
+        variant = replace(group.Variant.of(seed), hosts={}, themes=("clocks",) * (seed % 3 == 0))
+        super().__init__(seed, variant)
+        self.history = History()
+        self.epoch = None
+        """The right wall clock at the simulation's time 0."""
+
+    def _new_member(self, name, *, is_voter):
+        return ActorMember(self, name, is_voter=is_voter)
+
+    def _new_clients(self):
+        return Clients(self)
+
+    def __enter__(self):
+        self._stack = ExitStack()
+        stable = mock.patch.object(cluster_client, "hash", lambda value: crc32(str(value).encode()), create=True)
+        for manager in (stable, on_simulated_machines(self.world), self.world):
+            self._stack.enter_context(manager)
+        return self
+
+    def run(self, requests):
+        """Start the nodes, make calls under faults, and check the history."""
+        world, random = self.world, self.world.random
+        world.say(str(self.variant))
+        for member in self.voters:
+            member.boot()
+        self.clients.boot()
+        self.voters[0].host.call(lambda: setattr(self, "epoch", time.time() - world.now))
+        self._wait_for_readiness()
+        world.network.conditions = self.variant.network
+        self.faults = Faults(self)
+        if random.random() < 0.5:
+            self.faults.reinstate()
+        while self.clients.started < requests:
+            world.run(max(world.now, self.faults.quiet_until) + random.expovariate(1 / self.variant.pace))
+            for _ in range(random.choice([1, 1, 2, 4])):
+                self.clients.start_request()
+            if random.random() < 0.1:
+                self.clients.start_burst()
+        self.faults.end()
+        self.wrong_clock.correct()
+        self.is_closed = True
+        self._settle()
+        self._on_each_voter(_flush)
+        self._settle()
+        first, *others = self._on_each_voter(_read_all).values()
+        if any(view != first for view in others):
+            raise InvariantViolation(f"the voters disagree: {first}, {others}")
+        self.history.check(first)
+
+
+async def _flush(member):
+    """No call of a caller that has given up commits after a later one of its node."""
+    await member.node.actor(Ledger, "nobody", timeout=100).read()
+
+
+async def _read_all(member):
+    return {key: book.tokens async for key, book in member.node.scan(Ledger)}
