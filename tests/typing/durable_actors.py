@@ -4,7 +4,8 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import assert_type
 
-from orbit_net.actors import Actor, ActorNode, reentrant, transactional
+from orbit_net.actors import Actor, ActorNode, ClusterClient, reentrant, transactional
+from orbit_net.node import EmbeddedNode
 
 
 @dataclass
@@ -33,3 +34,13 @@ async def call(node: ActorNode) -> None:
     assert_type(await wallet.balance(), Decimal)
     await wallet.copy(5)  # type: ignore[arg-type]
     await node.actor(Stateless).ping()
+
+
+async def call_a_group(actors: EmbeddedNode | ClusterClient) -> None:
+    assert_type(await actors.actor(Wallet, "ann").balance(), Decimal)
+    await actors.actor(Wallet, "ann").copy(5)  # type: ignore[arg-type]
+    await actors.actor(Wallet, "ann").cpy("bob")  # type: ignore[attr-defined]
+    async for _, purse in actors.scan(Wallet):
+        assert_type(purse, Purse)
+    async for _, changed in actors.watch(Wallet):
+        assert_type(changed, Purse | None)

@@ -36,7 +36,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import islice
-from math import inf, nextafter
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._transports.raft.applying.unknown_outcome import after_sending
@@ -310,9 +310,8 @@ class ForwardingCore:
                 self._expect(call, batch, index, request.commands[position][0])
             else:
                 rejected.append((call, request.commands[position][0]))
-        if rejected:  # after a full entry, only until the next turn
-            until = nextafter(now, inf) if response.taken else now + self._config.heartbeat_interval
-            self._paused_until = request.term, until
+        if rejected and not any(index for index, _ in response.outcomes):  # the leader is not ready
+            self._paused_until = request.term, now + self._config.heartbeat_interval
         self._queue_again(rejected)
 
     def _expect(self, call: PendingRequest, batch: _Batch, index: int, command: bytes) -> None:

@@ -128,13 +128,20 @@ class Forwarder:
                 self._core.forget(call)
 
     def _flush(self) -> None:
-        """Send the new calls from inside a turn, so that a leader appends all its own commands in that turn."""
+        """Send the new calls from inside a turn, so that a leader appends its own commands in that turn."""
         self._is_flush_due = False
         now = self._driver.timers.now()
-        while requests := self._core.poll(now):
+        has_time = True
+
+        def take(response: ForwardResponse) -> None:
+            nonlocal has_time
+            has_time = has_time and not response.taken and (0, "") not in response.outcomes
+            self._core.receive(response, now)
+
+        while has_time and (requests := self._core.poll(now)):
             for request in requests:
                 if request.target == request.sender:
-                    self._intake.serve(request, lambda response: self._core.receive(response, now), now)
+                    self._intake.serve(request, take, now)
                 else:
                     self._dispatch(request)
 

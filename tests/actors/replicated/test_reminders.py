@@ -1,0 +1,113 @@
+"""Reminders of a Raft group that wait, and the calls beside them."""
+
+from decimal import Decimal
+
+import anyio
+import pytest
+
+from orbit_net.actors import transactional
+from orbit_net.errors import InvocationFailed, Overloaded
+from support.group_actors import Purse, Wallet, states_of
+
+pytestmark = pytest.mark.anyio
+
+
+async def test_calls_wait_in_order_for_the_reminder_of_their_actor_and_others_go_on(actor_cluster):
+    group = await actor_cluster(Wallet, group=True)
+    ann, bob = group.actor(Wallet, "ann"), group.actor(Wallet, "bob")
+    await bob.deposit(Decimal(1))
+    await ann.note_later("mail", 1, 10)
+    await anyio.sleep(2)
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(bob.pay, "ann", Decimal(1))
+        for number in range(100):
+            tasks.start_soon(ann.note, str(number))
+            await anyio.sleep(0.001 if number < 50 else 0.3)
+            if number == 10:
+                started = anyio.current_time()
+                assert await ann.peek() == Purse()
+                assert await group.actor(Wallet, "cy").deposit(Decimal(1)) == 1
+                assert (await states_of(group))["ann"] == Purse()
+                assert anyio.current_time() == started
+    assert await ann.read() == Purse(Decimal(1), ["mail", *map(str, range(100))])
+
+
+async def test_call_gets_its_turn_between_reminders_that_are_all_due(actor_cluster):
+    ann = (await actor_cluster(Wallet, group=True)).actor(Wallet, "ann")
+    for name in "abc":
+        await ann.note_later(name, 1, 10)
+    await anyio.sleep(2)
+    assert (await ann.read()).notes == ["a"]
+
+
+async def test_call_that_times_out_behind_a_reminder_has_not_run(actor_cluster):
+    group = await actor_cluster(Wallet, group=True)
+    await group.actor(Wallet, "ann").note_later("mail", 0, 10)
+    await anyio.sleep(1)
+    with pytest.raises(Overloaded, match="was not run: a reminder"):
+        await group.actor(Wallet, "ann", timeout=1).note("late")
+    assert (await group.actor(Wallet, "ann").read()).notes == ["mail"]
+
+
+async def test_reminder_is_cancelled_at_its_time_limit_and_changes_nothing(actor_cluster, caplog):
+    ann = (await actor_cluster(Wallet, group=True)).actor(Wallet, "ann")
+    await ann.note_later("mail", 0, 100)
+    await anyio.sleep(50)
+    assert await ann.read() == Purse()
+    assert "its method was cancelled after 60 s" in caplog.text
+
+
+async def test_reminder_that_a_restart_interrupts_fires_again_and_applies_once(actor_cluster):
+    group = await actor_cluster(Wallet, group=True)
+    await group.actor(Wallet, "ann").note_later("mail", 0, 10)
+    await anyio.sleep(5)
+    await group.restart()
+    await anyio.sleep(100)
+    assert await states_of(group) == {"ann": Purse(notes=["mail"])}
+
+
+class Friend(Wallet):
+    async def plan(self, method: str, other: str) -> None:
+        self.set_reminder("plan", getattr(self, method), other, after=1)
+
+    async def _greet(self, other: str) -> None:
+        await anyio.sleep(1)
+        try:
+            await self.actor(Friend, other).note(f"from {self.key}")
+        except InvocationFailed as error:
+            self.state.notes.append(f"retryable: {error.retryable}")
+
+    async def _give(self, other: str) -> None:
+        await self._give_atomically(other)
+
+    @transactional
+    async def _give_atomically(self, other: str) -> None:
+        await self.actor(Friend, other).note("gift")
+
+
+async def test_reminders_that_wait_for_each_other_fail_one_call_as_retryable(actor_cluster):
+    group = await actor_cluster(Friend, group=True)
+    await group.actor(Friend, "ann").plan("_greet", "bob")
+    await group.actor(Friend, "bob").plan("_greet", "ann")
+    await anyio.sleep(5)
+    notes = sorted(purse.notes for purse in (await states_of(group, Friend)).values())
+    assert notes in ([["retryable: True", "from ann"]], [["retryable: True", "from bob"]])
+
+
+async def test_reminder_that_may_wait_begins_no_transaction(actor_cluster, caplog):
+    group = await actor_cluster(Friend, group=True)
+    await group.actor(Friend, "ann").plan("_give", "bob")
+    await anyio.sleep(1.5)
+    assert await group.actor(Friend, "bob").read() == Purse()
+    assert "mark that method as @transactional" in caplog.text
+
+
+async def test_more_reminders_than_may_run_together_all_fire_once(actor_cluster, monkeypatch):
+    monkeypatch.setattr("orbit_net._actors.replicated.reminders._MAX_FIRING", 10)
+    group = await actor_cluster(Wallet, group=True)
+    for number in range(100):
+        await group.actor(Wallet, number).note_later("mail", 10, 5)
+    await anyio.sleep(17)
+    assert sum(len(purse.notes) for purse in (await states_of(group)).values()) == 10
+    await anyio.sleep(100)
+    assert list((await states_of(group)).values()) == [Purse(notes=["mail"])] * 100

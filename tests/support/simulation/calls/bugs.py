@@ -1,0 +1,39 @@
+"""Bugs to inject into a group's actors, which the simulation must detect."""
+
+from orbit_net._actors.replicated import executor
+from orbit_net._actors.replicated.documents import Documents
+from orbit_net._actors.replicated.firing import Firing
+from orbit_net._actors.replicated.reminders import Reminders
+from orbit_net._actors.replicated.states import GroupStates
+from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+from orbit_net._transports.raft.system_client import SystemClient
+from support.mutation import Bug
+
+__all__ = ["BUGS"]
+
+_EARLY_READ = """node = self._node
+    if node.is_leader() and request[0] == "call" and request[3] == "read":
+        node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
+        early = node.evaluator._evaluate(request, node.evaluator._read)
+        if early.is_success:
+            return Outcome(Verdict.SUCCEEDED, early.result, 0)
+    return await"""
+
+BUGS = {
+    "a read is answered from the overlay": Bug(SystemClient, "submit", "return await", _EARLY_READ),
+    "a retry runs again": Bug(executor, "_earlier_outcome", "if stored == sequence:", "if False:"),
+    "a late first attempt runs": Bug(executor, "_earlier_outcome", "if stored > sequence", "if False"),
+    "a call is appended in a later term": Bug(
+        ForwardIntake, "serve", "if request.term != self._term:", "if object.__setattr__(request, 'term', self._term):"
+    ),
+    "a scan reads a replica that is behind": Bug(
+        GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
+    ),
+    "a reminder's changes overwrite others": Bug(Firing, "_swap", "{row: version_of(text)}", "{}"),
+    "a reminder is left out of the index": Bug(
+        Documents, "writes", "if after.reminders and", "if not before.reminders and"
+    ),
+    "a clock that was ahead strands a reminder": Bug(
+        Reminders, "_correct_schedules", "if mark is None or", "if True or"
+    ),
+}
