@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from typing import TypeAlias
 
-    from orbit_net.directory import ActorClaim
+    from orbit_net._transports.common.directory.incarnation import ActorClaim
     from orbit_net.errors import OrbitError
     from orbit_net.model import AddressableReference, Failure, Invocation, InvocationFailure, NodeId
 

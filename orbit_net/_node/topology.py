@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any, Final
 
+from orbit_net._actors.actor_type import is_typed
 from orbit_net._base.validation import instance, invalid_argument, several
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_address
 from orbit_net.errors import ConfigurationError
@@ -74,6 +75,9 @@ def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: 
         raise invalid_argument("name", name, f"one of the peers, {_listed(peers)}")
     voting = _nodes("voters", list(peers) if voters is None else voters, peers)
     placed = _hosts(name, peers, hosts, participants)
+    for actor_type, participant in (participants or {}).items():
+        if isinstance(participant, type) and is_typed(participant):
+            raise ConfigurationError(f"participants[{actor_type!r}] is an Actor class: pass it in actors= instead")
     unplaced = sorted(set(participants or ()) - set(placed))
     replicated = tuple(actor_type for actor_type in unplaced if participants[actor_type] is not None)
     retired = tuple(actor_type for actor_type in unplaced if participants[actor_type] is None)
@@ -89,7 +93,9 @@ def _check_voter(name: str, replicated: tuple[str, ...], *, is_voter: bool, has_
             f"{ONLY_VOTERS}. Or add {name} to voters, or give the type a host"
         )
     if is_voter is not (has_machine or bool(replicated)):
-        remedy = "pass state_machine, or drop it from voters" if is_voter else "add it to voters, or omit state_machine"
+        remedy = (
+            "pass state_machine or actors, or drop it from voters" if is_voter else "add it to voters, or omit them"
+        )
         raise ConfigurationError(
             f"{name} must have a state machine or replicated participants if it is a voter, and only then: {remedy}. "
             "actors= counts as a state machine"

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.classes.definition import ActorDefinition, MethodDefinition
     from orbit_net._base.validation import Timeout
+    from orbit_net._transports.common.directory.incarnation import ActorClaim
     from orbit_net._transports.streams.chain import WaitingTurn
-    from orbit_net.directory import ActorClaim
     from orbit_net.model import AddressableReference, Key
 
 _MAX_MILLISECONDS: Final = 1 << 60

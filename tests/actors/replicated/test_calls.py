@@ -127,6 +127,7 @@ class Hooked(Wallet):
         ({"actors": [Hooked]}, "Hooked has on_activate.*OrbitNode"),
         ({"actors": {Wallet: 5}}, "a function that takes a reference"),
         ({"actors": [Wallet], "hosts": {"Wallet": "a"}, "participants": {"Wallet": object()}}, "also in participants"),
+        ({"participants": {"Wallet": Wallet}}, "pass it in actors="),
         ({"actors": [Wallet], "reminder_timeout": -1}, "reminder_timeout"),
     ],
 )
