@@ -189,6 +189,7 @@ class StateService(StateServiceBase):
 
     async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
         """Refuse, because a store has no instants."""
+        self._check_operator()
         raise GRPCError(Status.UNIMPLEMENTED, "an OrbitNode has no scan() or watch(): use keys(), and call the actors")
         yield  # type: ignore[unreachable]
 

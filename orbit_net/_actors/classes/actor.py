@@ -173,6 +173,11 @@ class Actor(Generic[State]):
         _turn(self).cancel_timer(name)
 
 
+def attach(actor: Actor[Any], owner: Owner) -> None:
+    """Give a new instance the part of the node that runs it."""
+    actor._orbit_owner = owner  # noqa: SLF001 - this module's class
+
+
 def _owner(actor: Actor[Any]) -> Owner:
     # During the constructor, the instance is not yet attached to its activation.
     return actor._orbit_owner or _turn(actor).owner  # noqa: SLF001 - this module's class

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, Ty
 
 import anyio
 
+from orbit_net._actors.classes.actor import attach
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header
 from orbit_net._actors.classes.turn import Turn, tagged
@@ -286,7 +287,7 @@ class Step:
         try:
             placed, named = arguments(turn)
             actor = actor_class.make(reference)
-            actor._orbit_owner = turn.owner  # noqa: SLF001 - reserved for this
+            attach(actor, turn.owner)
             value = await getattr(actor, name)(*placed, **named)
             has_returned = True
             result = actor_class.definition.method(name).result_text(value, header, turn.unknown)

@@ -40,7 +40,7 @@ def _schedule(text: str) -> tuple[int | None, int]:
 
 
 class TableStore:
-    """The :class:`~orbit_net.state.StateStore` on a member of ``group``."""
+    """The ``StateStore`` on a member of ``group``."""
 
     def __init__(self, group: SystemClient, view: TableView) -> None:
         self._group = group

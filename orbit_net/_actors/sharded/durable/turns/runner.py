@@ -20,6 +20,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.actor_stats import emit_reminder
+from orbit_net._actors.classes.actor import attach
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header, read_header
 from orbit_net._actors.classes.records import schedule
@@ -144,7 +145,7 @@ class DurableRunner:
     def create(self) -> Any:
         """Create the instance."""
         self._actor = self._activation.actor_type.make(self.reference)
-        self._actor._orbit_owner = self  # noqa: SLF001 - reserved for this
+        attach(self._actor, self)
         return self._actor
 
     def _context(self, asked: Iterable[WaitingTurn], document: Document, header: Header = NO_HEADER) -> TurnContext:
