@@ -111,3 +111,20 @@ async def test_more_reminders_than_may_run_together_all_fire_once(actor_cluster,
     assert sum(len(purse.notes) for purse in (await states_of(group)).values()) == 10
     await anyio.sleep(100)
     assert list((await states_of(group)).values()) == [Purse(notes=["mail"])] * 100
+
+
+class Saver(Wallet):
+    async def save_hourly(self) -> None:
+        self.set_reminder("save", self.deposit, Decimal(1), every=3_600)
+
+
+async def test_periodic_reminder_resumes_after_a_clock_that_was_a_year_ahead(actor_cluster):
+    group = await actor_cluster(Saver, group=True)
+    right = group._timing
+    group._timing = right._replace(clock=lambda: right.clock() + 365 * 86_400)
+    await group.restart()
+    await group.actor(Saver, "ann").save_hourly()
+    group._timing = right
+    await group.restart()
+    await anyio.sleep(3.5 * 3_600)
+    assert (await group.actor(Saver, "ann").read()).balance in (3, 4)

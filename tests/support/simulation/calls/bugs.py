@@ -3,9 +3,8 @@
 from orbit_net._actors.replicated import executor
 from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.firing import Firing
-from orbit_net._actors.replicated.reminders import Reminders
 from orbit_net._actors.replicated.states import GroupStates
-from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+from orbit_net._transports.raft.forwarding.core import ForwardingCore
 from orbit_net._transports.raft.system_client import SystemClient
 from support.mutation import Bug
 
@@ -22,9 +21,9 @@ _EARLY_READ = """node = self._node
 BUGS = {
     "a read is answered from the overlay": Bug(SystemClient, "submit", "return await", _EARLY_READ),
     "a retry runs again": Bug(executor, "_earlier_outcome", "if stored == sequence:", "if False:"),
-    "a late first attempt runs": Bug(executor, "_earlier_outcome", "if stored > sequence", "if False"),
-    "a call is appended in a later term": Bug(
-        ForwardIntake, "serve", "if request.term != self._term:", "if object.__setattr__(request, 'term', self._term):"
+    "a late first attempt runs": Bug(executor, "_earlier_outcome", "if stored > sequence", "if False", seed=4),
+    "a call that has committed is appended again in a later term": Bug(
+        ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None", seed=14
     ),
     "a scan reads a replica that is behind": Bug(
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
@@ -32,8 +31,5 @@ BUGS = {
     "a reminder's changes overwrite others": Bug(Firing, "_swap", "{row: version_of(text)}", "{}"),
     "a reminder is left out of the index": Bug(
         Documents, "writes", "if after.reminders and", "if not before.reminders and"
-    ),
-    "a clock that was ahead strands a reminder": Bug(
-        Reminders, "_correct_schedules", "if mark is None or", "if True or"
     ),
 }

@@ -6,6 +6,7 @@ import anyio
 
 from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, TransactionAborted
+from orbit_net.model import AddressableReference
 from support.simulation.calls.history import Call
 from support.simulation.calls.program import Ledger, Refused
 from support.simulation.violation import InvariantViolation
@@ -74,16 +75,20 @@ class Clients:
         self._start(token, keys, partial(_invoke, key, method, arguments, None, 8.0), member)
 
     def start_burst(self):
-        """Start calls of a client, and lose its connections while a follower still has some of them."""
-        host = self._random.choice(self.hosts)
+        """Send a client's calls through a follower that delays them, until later calls have reused their lanes."""
+        host, follower = self._random.choice(self.hosts), self._cluster.faults.follower()
+        if host not in self._clients or follower is None:
+            return
+        invoker = self._clients[host]._node._invoker
+        [link] = [each for each in invoker._gateways if each.target == follower.address]
         for key in KEYS:
-            token = self._new_token()
-            self._start(token, (key,), partial(_invoke, key, "append", [token], None, 20.0), host=host)
-        self._cluster.faults.delay_attempts(host)
-        for number in range(6):  # these reuse the lanes
-            token, key = self._new_token(), KEYS[number % len(KEYS)]
-            work = partial(_invoke, key, "append", [token], None, 20.0)
-            self._world.after(0.3 + 0.1 * number, partial(self._start, token, (key,), work, host=host))
+            invoker._owners[AddressableReference.of("Ledger", key)] = link
+        self._cluster.faults.delay_attempts(host, follower.host)
+        for delay in (0.0, 0.6):
+            for key in KEYS:
+                token = self._new_token()
+                work = partial(_invoke, key, "append", [token], None, 20.0)
+                self._world.after(delay, partial(self._start, token, (key,), work, host=host))
 
     def _true_time(self):
         return self._cluster.epoch + self._world.now

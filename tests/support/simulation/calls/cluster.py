@@ -55,12 +55,17 @@ class Faults(GroupFaults):
     def _host(self):
         return self._random.choice(self._cluster.voters).host
 
-    def delay_attempts(self, client):
-        """Cut a follower off just after a client's calls have reached it, and make the client send them again."""
-        followers = [each for each in self._cluster.voters if each not in self._leaders()]
-        delay = self._random.uniform(0.0005, 0.004)
-        self.world.after(delay, self.strike, partial(self.isolate, self._random.choice(followers).host, 1.5))
-        self.world.after(delay + 0.001, self.strike, partial(self.reset, client))
+    def follower(self):
+        """Return a running voter that is not the leader, if there is one."""
+        followers = [each for each in self._cluster.voters if each.is_ready and each not in self._leaders()]
+        return self._random.choice(followers) if followers else None
+
+    def delay_attempts(self, client, follower):
+        """Hold up what a follower sends, and make a client send its calls again elsewhere."""
+        self.world.say(f"{follower.name} delays the calls of {client.name}")
+        self.world.network.mute(follower.name)
+        self.world.after(0.05, self.strike, partial(self.reset, client))
+        self.world.after(1.0, self.heal)
 
 
 class Cluster(group.Cluster):
