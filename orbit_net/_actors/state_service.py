@@ -54,6 +54,8 @@ class StateKeeper(Protocol):
     """What the service needs of a node. Its methods may raise :class:`GRPCError`."""
 
     node_id: NodeId
+    accept_option: str
+    """Tells ``orbit-net state accept`` where the records are."""
 
     def store(self) -> StateStore:
         """Return the actors' records."""
@@ -174,7 +176,7 @@ class StateService(StateServiceBase):
                 return CheckSchemaResponse(errors=[str(error)])
             if found.record is None and await schema_guard.has_actors(store, name):
                 return CheckSchemaResponse(warnings=[f"{name} has stored actors, but no node has recorded its schema"])
-        return CheckSchemaResponse(errors=found.errors(name), warnings=found.warnings(name))
+        return CheckSchemaResponse(errors=found.errors(name, self._keeper.accept_option), warnings=found.warnings(name))
 
     async def accept_schema(self, request: AcceptSchemaRequest) -> AcceptSchemaResponse:
         """Record the approval of a change."""
@@ -210,6 +212,7 @@ class StateService(StateServiceBase):
             "reminders": None if methods is None else sorted(methods),
             "elsewhere": self._keeper.is_hosted(name) and name not in classes,
             "types": sorted(classes),
+            "option": self._keeper.accept_option,
         }
         return json.dumps(facts)
 

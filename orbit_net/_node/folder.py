@@ -22,6 +22,8 @@ class DataFolder:
         self.raft = raft_folder(self.path)
         self.restoring = self.path / ".restoring.json"
         """The file that exists while a backup is restored."""
+        self.classes = self.path / ".actors.json"
+        """The file that lists the actor classes which the node has run."""
 
     def check(self, *, has_logs: bool) -> None:
         """Refuse an ``OrbitNode``'s or half restored folder, and with logs a new one with unknown files. Blocks."""

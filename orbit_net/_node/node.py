@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import socket
 from contextlib import suppress
 from functools import partial
@@ -390,10 +391,10 @@ class EmbeddedNode(ActorAccess):
 
     def _check_folder(self, folder: DataFolder) -> None:
         folder.check(has_logs=self._transactions is not None or self._group is not None)
-        if self._transactions is not None or self._actors is not None:
+        if self._actors is not None or os.path.exists(folder.classes):
             from orbit_net._node.type_kinds import check_kinds  # noqa: PLC0415 - only if used
 
-            check_kinds(self._topology, () if self._actors is None else self._actors.classes, folder)
+            check_kinds(self._topology, None if self._actors is None else self._actors.classes, folder)
         if self._transactions is not None:
             from orbit_net._node.renamed_types import check_not_renamed  # noqa: PLC0415 - only if used
 

@@ -11,7 +11,7 @@ import pytest
 
 import orbit_net.sync
 from orbit_net.actors import Actor, connect, stored_as
-from orbit_net.errors import ConfigurationError, InvocationFailed, RpcError
+from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken
 from orbit_net.model import Invocation
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
@@ -42,7 +42,8 @@ async def test_nodes_and_clients_share_the_actors_and_a_stream_keeps_its_order(t
     def blocking():
         with orbit_net.sync.connect(nodes.peers["c"]) as cluster:
             cluster.actor(Wallet, "bob", idempotency_key="order").pay("ann", ONE)
-            return next(cluster.watch(Wallet, prefix="b")), dict(cluster.scan(Wallet, prefix="b"))
+            rows = dict(cluster.scan(Wallet, prefix="b"))
+        return next(orbit_net.sync.connect(nodes.peers["c"]).watch(Wallet, prefix="b")), rows
 
     async with wallets(tmp_path, invoke=lambda request: '"plain"') as nodes, client_of(nodes, "b") as client:
         await nodes.nodes["a"].actor(Wallet, "bob").deposit(Decimal(3))
@@ -198,6 +199,8 @@ async def test_migration_needs_one_class_on_all_voters_and_retires_the_old_schem
             await nodes.start(name, actors=[Upgraded])
             assert text in (await migrate())[1]
         assert await states_of(nodes.nodes["b"], "Wallet") == {"ann": {"coins": 1}}
+        with pytest.raises(DecodeError, match="schema version 2: give this program the class"):
+            await states_of(nodes.nodes["b"], Wallet)
 
 
 async def test_commands_call_show_and_repair_an_actor_and_status_counts_its_calls(cli, tmp_path):
@@ -253,7 +256,7 @@ async def test_states_keys_and_reminders_survive_a_backup_and_a_restore(cli, tmp
     async with wallets(tmp_path, "a") as nodes:
         await nodes.nodes["a"].actor(Wallet, "ann", idempotency_key="order").deposit(ONE)
         await nodes.nodes["a"].actor(Wallet, "ann").note_later("mail", 0, 1)
-        await cli("backup", nodes.peers["a"], f"{tmp_path}/backup")
+        assert json.loads(await cli("backup --json", nodes.peers["a"], f"{tmp_path}/backup"))["replicated_states"] == 1
         await nodes.destroy("a")
         cli.options = []
         await cli("snapshot restore", f"{tmp_path}/backup", "--name=a", f"--data={tmp_path / 'a'}")
@@ -284,3 +287,19 @@ async def test_stored_states_never_start_empty_as_the_other_kind(tmp_path, hosts
             with pytest.raises(ConfigurationError, match="Account would start empty"):
                 async with EmbeddedNode("a", nodes.peers, data=tmp_path / folder, **second) as node:
                     await node.wait_ready()
+
+
+async def test_voter_does_not_start_without_the_argument_for_its_classes(tmp_path):
+    async with wallets(tmp_path, "a") as nodes:
+        await nodes.stop()
+        with pytest.raises(ConfigurationError, match=r"a voter with the actor classes Wallet.*actors=\[\]"):
+            await nodes.start("a", actors=None)
+
+
+async def test_status_fails_if_a_voter_runs_without_its_group(cli, tmp_path):
+    async with bank(tmp_path) as nodes:
+        await nodes.stop("c")
+        await nodes.start("c", participants=None)
+        await nodes.leader()
+        status, output = await cli.attempt("status --interval 0", nodes.peers["a"])
+    assert (status, "has no contact with the Raft leader" in output) == (1, True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from contextlib import suppress
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -64,8 +64,10 @@ def abort_reason(error: BaseException) -> str:
     return f"the transaction was aborted: {failure_of('its transactional method', error).description}"
 
 
-class Turn(WaitChain, ABC):
+class Turn(WaitChain):
     """A turn works on its own state object, so dropping it undoes its changes.
+
+    It is no ``ABC``, whose ``isinstance`` would slow down each use of an actor's state.
 
     Attributes:
         document: With the turn's changes, except those to the state object.

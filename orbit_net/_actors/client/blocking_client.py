@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from orbit_net._actors.client import cluster_client
 from orbit_net._base.public import set_module
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
     from uuid import UUID
 
+    from orbit_net._actors.classes.actor import Actor
     from orbit_net._actors.state.listing import KeyIterator
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.streams.settings import LinkSettings
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Int32Key, Key
     from orbit_net.security import ClusterSecurity
+
+
+State = TypeVar("State")
+T = TypeVar("T")
 
 
 class _Blocking:
@@ -51,10 +56,9 @@ class _Blocking:
         return f"<blocking {self._sample!r}>"
 
 
-def _blocking(run: Callable[[Any], bool], states: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield from a ``StateIterator``, which needs the event loop only for each page."""
-    while states.has_rows or run(states.fill):
-        yield states.take()
+def _states(run: Callable[[Any], bool], states: Any) -> Iterator[tuple[Any, Any]]:
+    """Return the rows of a ``StateIterator``, which needs the event loop only for each page."""
+    return iter(lambda: states.take() if states.has_rows or run(states.fill) else None, None)
 
 
 @set_module("orbit_net.sync")
@@ -97,17 +101,36 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ClusterClient.keys`."""
         thread, client = self._bound.on_loop()
         keys = cast("KeyIterator", client.keys(actor_type, prefix=prefix))
-        return chain.from_iterable(iter(partial(thread.run, keys.next_page), []))
+        return self._kept_open(chain.from_iterable(iter(partial(thread.run, keys.next_page), [])))
 
-    def scan(self, actor_type: type | str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+    @overload
+    def scan(self, actor_type: type[Actor[State]], *, prefix: str = "") -> Iterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: Any, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
         """Iterate over a type's keys and states at one instant; see :meth:`orbit_net.actors.ClusterClient.scan`."""
         thread, client = self._bound.on_loop()
-        return _blocking(thread.run, client.scan(cast("Any", actor_type), prefix=prefix))
+        return self._kept_open(_states(thread.run, client.scan(actor_type, prefix=prefix)))
 
-    def watch(self, actor_type: type | str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+    @overload
+    def watch(self, actor_type: type[Actor[State]], *, prefix: str = "") -> Iterator[tuple[Any, State | None]]: ...
+
+    @overload
+    def watch(self, actor_type: str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]: ...
+
+    def watch(self, actor_type: Any, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
         """Iterate over the states of a type and their changes; see :meth:`orbit_net.actors.ClusterClient.watch`."""
         thread, client = self._bound.on_loop()
-        return _blocking(thread.run, client.watch(cast("Any", actor_type), prefix=prefix))
+        return self._kept_open(_states(thread.run, client.watch(actor_type, prefix=prefix)))
+
+    def _kept_open(self, items: Iterator[T]) -> Iterator[T]:
+        """Return an iterator that refers to this client, which closes when nothing does."""
+        return map(self._passed, items)
+
+    def _passed(self, item: T) -> T:
+        return item
 
     def __repr__(self) -> str:
         return f"<sync.ClusterClient of {self._bound.object!r}>"

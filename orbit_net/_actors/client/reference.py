@@ -118,6 +118,8 @@ class ActorProxy:
     __slots__ = ("_actor_class", "_ref")
 
     def __init__(self, actor_class: type, ref: ActorRef) -> None:
+        if isinstance(actor_class, str):  # type: ignore[unreachable]
+            raise ConfigurationError("a proxy needs the actor's class: for the name of a type, use ref()")
         self._actor_class = actor_class
         self._ref = ref
 

@@ -24,6 +24,7 @@ from orbit_net._actors.replicated.holds import Holds
 from orbit_net._actors.replicated.reference import GroupRef, OwnSender
 from orbit_net._actors.replicated.reminders import Reminders
 from orbit_net._actors.replicated.rows import LANE, version_of
+from orbit_net._actors.replicated.store import ACCEPT_OPTION
 from orbit_net._actors.replicated.voters import VoterCode
 from orbit_net._base.aio.slices import for_each
 from orbit_net._base.log.rate_limit import LogRateLimiter
@@ -47,7 +48,6 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 
-_TARGET: Final = "--target HOST:PORT"
 _MEANWHILE: Final = ". That command needs a majority: meanwhile run the previous release on this node, or actors=[]"
 _PAUSE: Final = 0.1
 """Seconds between two attempts to admit the classes."""
@@ -91,7 +91,7 @@ class GroupActors:
         self.documents = Documents()
         self.holds = Holds()
         self.store = states.store
-        self.schemas = SchemaGuard(_TARGET)
+        self.schemas = SchemaGuard(ACCEPT_OPTION)
         for name, each in classes.items():
             self.schemas.add(name, each.definition)
         self._node = node
@@ -191,7 +191,7 @@ class GroupActors:
         for name in sorted(schemas.pending):
             if await self._is_new(name):
                 await self._check_not_participant(name)
-                await check_new_type(store, name, schemas.schemas[name], self._has_class, _TARGET)
+                await check_new_type(store, name, schemas.schemas[name], self._has_class, ACCEPT_OPTION)
         for name in sorted(schemas.pending):
             await schemas.admit(store, name)
         await self.voters.publish(store, schemas.digests)

@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 _WAITED: Final = (
     "has waited, and changed nothing. In a Raft group, a method runs in one step, and awaits only other actors, one at "
-    "a time: do the rest in its caller, or run the class on an OrbitNode"
+    "a time: wait in its caller or in a reminder that is not @transactional, or run the class on an OrbitNode"
 )
 
 

@@ -8,6 +8,7 @@ import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._actors.replicated.store import ACCEPT_OPTION
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state_service import StateService, reading
 from orbit_net.errors import ConfigurationError, Overloaded, RaftError, StorageError
@@ -35,6 +36,8 @@ class GroupStateKeeper:
 
     It imports the package of actor classes on first use.
     """
+
+    accept_option = ACCEPT_OPTION
 
     def __init__(self, states: GroupStates, actors: GroupActors | None) -> None:
         self.node_id = states.view.node.node_id

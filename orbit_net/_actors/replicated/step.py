@@ -69,10 +69,6 @@ class Lack(NamedTuple):
     version: int = 0
 
 
-def _refused(feature: str) -> InvocationFailed:
-    return InvocationFailed(f"an actor in a Raft group has no {feature}: run the class on an OrbitNode")
-
-
 class _Instance:
     """The owner of one turn's instance."""
 
@@ -91,7 +87,7 @@ class _Unfenced(CurrentInvocation):
     @property
     def fence(self) -> NoReturn:
         """No number could order the attempts of a call, of which only one commits."""
-        raise _refused("fencing token")
+        raise InvocationFailed("an actor in a Raft group has no fencing token: run the class on an OrbitNode")
 
 
 class GroupTurn(Turn):
@@ -127,7 +123,9 @@ class GroupTurn(Turn):
         self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None
     ) -> NoReturn:
         """Refuse a timer, which would need an instance that outlives its call."""
-        raise _refused("timers")
+        raise InvocationFailed(
+            "an actor in a Raft group has no timers: set a reminder, or run the class on an OrbitNode"
+        )
 
     def cancel_timer(self, name: str) -> None:
         """Do nothing, since there is no timer."""

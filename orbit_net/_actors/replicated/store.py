@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 TIMEOUT: Final = 5.0
 """Seconds for one request to the group: more than an election."""
+ACCEPT_OPTION: Final = "--target HOST:PORT"
+"""Tells ``orbit-net state accept`` where this store is."""
 REMINDERS: Final = ',"reminders":{'
 """A part of each record that has reminders, and of few others."""
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
 from urllib.parse import quote, unquote
 
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey
+
+_PLAIN: Final = re.compile(r"[\w.~@:+=,-]*").fullmatch
 
 
 def id_of(reference: AddressableReference) -> str:
@@ -35,4 +39,6 @@ def actor_of(text: str) -> AddressableReference | None:
 
 
 def _quoted(text: str) -> str:
+    if text.isascii() and _PLAIN(text):  # hot path
+        return text
     return quote(text, safe="@:+=,", errors="surrogatepass")

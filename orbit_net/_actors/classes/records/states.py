@@ -28,7 +28,10 @@ def state_reader(actor_type: type | str) -> Callable[[str, str], Any]:
 
 def _read(definition: ActorDefinition, actor: str, text: str) -> Any:
     try:
-        stored = read_document(parse_record(text.encode()), definition).state or definition.state.default()
+        record = parse_record(text.encode())
+        if record["state"] is not None and record["schema"] > definition.version:
+            raise Mismatch(f"it has schema version {record['schema']}: give this program the class of that version")
+        stored = read_document(record, definition).state or definition.state.default()
         try:
             return definition.state.read(stored)
         except Mismatch:  # a newer class may have added fields

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 class NodeStateKeeper:
     """The ``StateKeeper`` of a node. It imports the package of durable actors on first use."""
 
+    accept_option = "--config FILE"
+
     def __init__(self, parts: NodeParts) -> None:
         self.node_id = parts.node_id
         self._parts = parts

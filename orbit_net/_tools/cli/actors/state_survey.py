@@ -25,8 +25,10 @@ async def check_cluster(stub: StateServiceStub, definitions: Mapping[str, ActorD
     """Check classes against a cluster. Raises :class:`RpcError`."""
     deployed: dict[str, Deployed] = {}
     names, without_history = sorted({*definitions, *await _stored_types(stub)}), []
+    option = "--config FILE"
     for name in names:
         facts = await _facts(stub, name)
+        option = (facts or {}).get("option", option)
         is_stateful = name in definitions and definitions[name].stateful
         if facts is None:
             deployed[name] = Deployed()
@@ -38,7 +40,7 @@ async def check_cluster(stub: StateServiceStub, definitions: Mapping[str, ActorD
         await _read_states(stub, name, deployed[name], MAX_ACTORS if is_stateful else 1)
         if is_stateful and not deployed[name].history.entries:
             without_history.append(name)
-    found = Check(definitions, deployed, "--config FILE")
+    found = Check(definitions, deployed, option)
     for name in without_history:
         response = await stub.check_schema(CheckSchemaRequest(type=name, json=json.dumps(schema_of(definitions[name]))))
         found.errors[name] += response.errors

@@ -64,10 +64,12 @@ def broken_links(reports: Sequence[GetReportResponse]) -> list[BrokenLink]:
 
 def is_cut_off(report: GetReportResponse, leading: RaftReport | None) -> bool:
     """Return whether a member of Raft has long known no leader, although there is one."""
-    if leading is None or report.raft is None or report.raft.leader or not _is_settled(report):
+    if leading is None or not any(member.node_id == report.node_id for member in leading.members):
         return False
+    if report.raft is None:
+        return report.embedded  # it has started without the arguments for its group
     # During a normal election a node stays ready.
-    return not serves(report) and any(member.node_id == report.node_id for member in leading.members)
+    return not report.raft.leader and _is_settled(report) and not serves(report)
 
 
 def address_warnings(report: GetReportResponse, leading: RaftReport | None) -> list[str]:

@@ -10,9 +10,11 @@ from typing import Annotated, BinaryIO, Final, Self
 
 import typer
 
+from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.sharded.node.backup.actor_records import count_actors
 from orbit_net._actors.sharded.node.backup.file import Backup, read_any_backup
 from orbit_net._actors.sharded.node.configuration.sources import FILE_VARIABLE
+from orbit_net._actors.state.store import is_actor
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._tools.cli.failure import CommandError
@@ -122,7 +124,10 @@ def read_shards(file: Path) -> Backup:
 def summary(backup: Backup | EmbeddedBackup) -> dict[str, int]:
     """Return the figures of a backup."""
     if isinstance(backup, EmbeddedBackup):
-        return backup.summary()
+        figures = backup.summary()
+        if actors := sum(row.startswith(RECORD) and is_actor(row.removeprefix(RECORD)) for row in backup.system.table):
+            figures["replicated_states"] += actors
+        return figures
     known: dict[str, int] = {}
     if (keyspace := backup.keyspace) is not None:
         keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)

@@ -15,9 +15,10 @@ from orbit_net._transports.raft.system.receipts import Receipts
 from orbit_net._transports.raft.system.shared_entry import SharedEntry
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.transactions.coordinating import committers, two_phases
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core import behaviours, read
-from orbit_net._transports.transactions.replicated import execution, keys
+from orbit_net._transports.transactions.replicated import execution
 from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
 from orbit_net._transports.transactions.replicated.decisions import GroupDecisions
 from orbit_net._transports.transactions.replicated.execution import Executor
@@ -61,9 +62,9 @@ BUGS = {
     ),
     "a command in flight is applied again": Bug(SystemState, "_admit", "if may_be_used and", "if False and", seed=4),
     "a refusal is reported although the key has committed meanwhile": Bug(
-        keys, "look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
+        two_phases, "look_up", "outcome.verdict in (Verdict.REPEATED, Verdict.KEY_REUSED)", "False", seed=10
     ),
-    "a function's key answers any request": Bug(keys, "digest_of", "write_sorted_json(request)", "''", seed=3),
+    "a function's key answers any request": Bug(committers, "digest_of", "write_sorted_json(request)", "''", seed=3),
     "a function proposes without a key": Bug(FunctionRun, "__enter__", "self.is_over = False", "self.is_over = True"),
     # --- the time of keys
     "a key holds for ten minutes": Bug(evaluator, "_stamp", "now + key.ttl", "now + min(key.ttl, 600_000)"),
