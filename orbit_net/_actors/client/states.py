@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeAlias
 
 import anyio.lowlevel
 
@@ -20,6 +20,9 @@ Row: TypeAlias = tuple[str, str | None]
 """An actor's ID, and its record, or None after its deletion."""
 Page: TypeAlias = tuple[list[Row], bool]
 """Rows, and whether all that existed at the start have been read by now."""
+
+_ROWS_PER_STEP: Final = 16
+"""Rows that are decoded between two checkpoints. A concurrent call needs several steps of the event loop."""
 
 
 class Pages(Protocol):
@@ -66,6 +69,8 @@ class StateIterator:
         return self
 
     async def __anext__(self) -> tuple[PlainKey, Any]:
+        if len(self._rows) % _ROWS_PER_STEP == _ROWS_PER_STEP - 1:
+            await anyio.lowlevel.checkpoint()
         if not await self.fill():
             raise StopAsyncIteration
         return self.take()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.key_value.subscribers import Subscriber
     from orbit_net._transports.raft.node import RaftNode
 
-_STEP: Final = 1_000
+_STEP: Final = 250
 """Rows that are examined in one piece."""
 
 
