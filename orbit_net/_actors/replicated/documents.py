@@ -40,11 +40,14 @@ class Documents:
         self._small.clear()
         self._large.clear()
 
+    def _cache_for(self, text: str) -> BoundedDict[str, tuple[str, Document]]:
+        return self._small if len(text) <= _SMALL else self._large
+
     def read(self, row: str, text: str | None, definition: ActorDefinition) -> Document:
         """Return a row's document. Raises :class:`NewerSchema`, :class:`Mismatch` or the error of an upgrade step."""
         if text is None:
             return EMPTY
-        cached = (self._small if len(text) <= _SMALL else self._large).get(row)
+        cached = self._cache_for(text).get(row)
         if cached is not None and cached[0] == text:
             return cached[1]
         stored = parse_record(text.encode())
@@ -52,7 +55,9 @@ class Documents:
             version = int(stored["schema"])
         if version > definition.version and stored.get("state") is not None:
             raise NewerSchema(version)
-        return read_document(stored, definition)
+        document = read_document(stored, definition)
+        self._cache_for(text)[row] = text, document
+        return document
 
     def writes(
         self, row: str, before: Document, after: Document, definition: ActorDefinition, read: Read
@@ -63,7 +68,7 @@ class Documents:
             text = after.text(definition.version)
             if 4 * len(text) > MAX_STATE and (size := len(text.encode())) > MAX_STATE:
                 raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
-            (self._small if len(text) <= _SMALL else self._large)[row] = text, after
+            self._cache_for(text)[row] = text, after
         writes = {row: text}
         if before.reminders and before.due is not None:
             writes[due_row(before.due, row.removeprefix(RECORD))] = None
