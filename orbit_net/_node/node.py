@@ -13,20 +13,19 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 import anyio
 import anyio.lowlevel
 
-from orbit_net._actors.replicated.access import ActorAccess
 from orbit_net._base.aio.closing import run_close
 from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._base.validation import capable, instance, invalid_argument
+from orbit_net._node.actor_access import ActorAccess
 from orbit_net._node.backup_service import BackupService
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
-from orbit_net._node.requests import Requests
 from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
 from orbit_net._node.settings import read_settings
 from orbit_net._node.topology import ONLY_VOTERS, read_topology
@@ -112,6 +111,8 @@ class EmbeddedNode(ActorAccess):
         authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
             peers' calls of the transports skip it. It needs ``security``.
         insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
+        may_read: With ``security``, returns whether the client of a gRPC call may list, scan and watch all states.
+            Operators and the holders of the cluster's secret always may.
         listen: Where to listen, if not on the node's address in ``peers``.
         replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what
             that folder lacks, and has no effect on a later loss.
@@ -146,6 +147,7 @@ class EmbeddedNode(ActorAccess):
         invoke: Callable[[InvocationRequestProto], Awaitable[str] | str] | None = None,
         security: ClusterSecurity | None = None,
         authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
+        may_read: Callable[[ServerStream[Any, Any]], bool] | None = None,
         insecure: bool = False,
         listen: str | None = None,
         replaces: str | None = None,
@@ -159,6 +161,8 @@ class EmbeddedNode(ActorAccess):
         instance("insecure", insecure, bool, optional=False)
         instance("listen", listen, str)
         instance("replaces", replaces, str)
+        if may_read is not None:
+            capable("may_read", may_read, ("__call__",))
         has_transactions = participants is not None or hosts is not None or shared_log is not None
         has_machine = state_machine is not None or actors is not None
         self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_machine=has_machine)
@@ -226,7 +230,7 @@ class EmbeddedNode(ActorAccess):
             topology, security, self._transactions, self._group, engine, self._is_ready
         )
         if self._states is not None:
-            services.append(self._state_service(self._states, engine))
+            services.append(self._state_service(self._states, engine, may_read))
         services.append(BackupService(topology, self._operator, self._new_backup))
         self.server = NodeServer(
             services,
@@ -253,11 +257,13 @@ class EmbeddedNode(ActorAccess):
     def _replicated_actors(self) -> ReplicatedActors | None:
         return None if self._replication is None else self._replication.decisions.actors
 
-    def _state_service(self, states: GroupStates, engine: GroupActors | None) -> object:
+    def _state_service(self, states: GroupStates, engine: GroupActors | None, may_read: Any) -> object:
         from orbit_net._actors.replicated.state_service import GroupStateService  # noqa: PLC0415 - only if used
 
         operator = self._operator
-        return GroupStateService(states, engine, partial(operator.check, changes=True), operator.check_reader)
+        return GroupStateService(
+            states, engine, partial(operator.check, changes=True), partial(operator.check_reader, may_read)
+        )
 
     def _add_transactions(
         self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None
@@ -285,6 +291,7 @@ class EmbeddedNode(ActorAccess):
         self, machine: StateMachine | IncrementalStateMachine | None, security: ClusterSecurity | None
     ) -> GroupMember:
         from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
+        from orbit_net._node.requests import Requests  # noqa: PLC0415 - only if used
 
         assert self._folder is not None
         calls, worker = (None, None) if self._actors is None else (self._actors.execute, self._actors.worker)
@@ -301,6 +308,10 @@ class EmbeddedNode(ActorAccess):
         )
 
     def _connection_service(self, invoke: Any, security: ClusterSecurity | None) -> object:
+        if self._group is not None:
+            from orbit_net._actors.replicated.callback import CallbackService  # noqa: PLC0415 - only if used
+
+            return CallbackService(self._group.node, invoke, security)
         from orbit_net._transports.streams.connection_service import OrbitConnectionService  # noqa: PLC0415 - only if used
 
         return OrbitConnectionService(self._topology.own, invoke, security=security)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from functools import cached_property
-from typing import TYPE_CHECKING, Any
-
-from orbit_net._actors.replicated.requests import KINDS, evaluate
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -13,6 +11,8 @@ if TYPE_CHECKING:
     from orbit_net._node.topology import Topology
     from orbit_net._transports.common.replication import Evaluation, Execute, Read
     from orbit_net.transactions import Behaviour, PostgresParticipant
+
+_OF_ACTORS: Final = ("call", "remind", "swap")
 
 
 class Requests:
@@ -37,8 +37,12 @@ class Requests:
 
         return executor_of(self._topology, self._participants)
 
+    @cached_property
+    def _actors(self) -> Execute:
+        from orbit_net._actors.replicated.requests import evaluate  # noqa: PLC0415 - only if used
+
+        return partial(evaluate, self._calls)
+
     def execute(self, request: Any, read: Read) -> Evaluation:
         """Return the result and the writes of a request. Raises :class:`ValueError` for an unknown one."""
-        if request[0] in KINDS:
-            return evaluate(self._calls, request, read)
-        return self._transactions(request, read)
+        return (self._actors if request[0] in _OF_ACTORS else self._transactions)(request, read)

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any, Final
 
-from orbit_net._actors.actor_type import is_typed
 from orbit_net._base.validation import instance, invalid_argument, several
 from orbit_net._rpc.transport.sockets.address import TcpAddress, parse_address
 from orbit_net.errors import ConfigurationError
@@ -76,8 +75,8 @@ def read_topology(name: str, peers: Any, voters: Any, hosts: Any, participants: 
     voting = _nodes("voters", list(peers) if voters is None else voters, peers)
     placed = _hosts(name, peers, hosts, participants)
     for actor_type, participant in (participants or {}).items():
-        if isinstance(participant, type) and is_typed(participant):
-            raise ConfigurationError(f"participants[{actor_type!r}] is an Actor class: pass it in actors= instead")
+        if isinstance(participant, type) and not hasattr(participant, "apply"):
+            raise ConfigurationError(f"participants[{actor_type!r}] is a class: if it is an Actor, pass it in actors=")
     unplaced = sorted(set(participants or ()) - set(placed))
     replicated = tuple(actor_type for actor_type in unplaced if participants[actor_type] is not None)
     retired = tuple(actor_type for actor_type in unplaced if participants[actor_type] is None)

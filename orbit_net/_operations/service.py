@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.contracts import approves
 from orbit_net._operations.clock_check import CALLER_TIME, clock_warnings
 from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
         ResolveTransactionResponse,
     )
     from orbit_net.security import ClusterSecurity
+    from orbit_net.server import ServerStream
 
 
 class CommonOperatorService(OperatorServiceBase):
@@ -82,12 +84,17 @@ class CommonOperatorService(OperatorServiceBase):
             reason = f"this operation requires {operator_requirement(self._security, peer)}"
             raise self._gate.refusal(peer, reason)
 
-    def check_reader(self) -> None:
-        """Raise PERMISSION_DENIED unless the caller may read the states of all actors, without their methods."""
+    def check_reader(self, may_read: Callable[[ServerStream[Any, Any]], bool] | None) -> None:
+        """Raise PERMISSION_DENIED unless the caller may read the states of all actors, without their methods.
+
+        ``authorize`` can only deny that. It allows whatever it does not know, and was often written for calls alone.
+        """
         call = current_call()
         check_authorized(self._gate, call)
-        if not (self.is_operator(call.peer) or isinstance(call.peer.identity, NodeId) or self._gate.authorizes):
-            reason = "reading all states needs an operator, the cluster's secret, or the consent of security.authorize"
+        if self.is_operator(call.peer) or isinstance(call.peer.identity, NodeId):
+            return
+        if may_read is None or not approves("may_read", may_read(call)):
+            reason = "reading all states needs an operator, the cluster's secret, or the consent of the node's may_read"
             raise self._gate.refusal(call.peer, reason)
 
     def is_operator(self, peer: Peer) -> bool:

@@ -12,11 +12,13 @@ import pytest
 import orbit_net.sync
 from orbit_net.actors import Actor, connect, stored_as
 from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, RpcError
-from orbit_net.interceptors import BearerAuthentication, BearerToken
+from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
 from orbit_net.model import Invocation
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.observe import InvocationEnded, observe
+from orbit_net.raft import KeyValueStore
 from orbit_net.status import Status
+from orbit_net.testing import ActorCluster, ActorGroup
 from support.command_line import CommandLine
 from support.embedded_nodes import secret
 from support.group_actors import Purse, TooPoor, Wallet, client_of, states_of, wallets
@@ -104,12 +106,20 @@ def only_calls(request):
 
 
 TOKEN = {"interceptors": [BearerToken("token-of-ann", allow_plaintext=True)]}
+TOKENS = {"authenticate": BearerAuthentication(verify)}
 ACCESS = {
     "anonymous": ({}, {}, {}, Status.UNAUTHENTICATED),
     "the secret": ({}, {}, {"security": secret()}, None),
-    "a token": ({}, {"authenticate": BearerAuthentication(verify)}, TOKEN, Status.PERMISSION_DENIED),
-    "consent": ({"authorize": lambda request: None}, {"authenticate": BearerAuthentication(verify)}, TOKEN, None),
-    "no consent": ({"authorize": only_calls}, {}, {}, Status.PERMISSION_DENIED),
+    "a token": ({}, TOKENS, TOKEN, Status.PERMISSION_DENIED),
+    "a hook that allows what it does not know": ({"authorize": lambda request: None}, {}, {}, Status.PERMISSION_DENIED),
+    "consent": ({}, {**TOKENS, "may_read": lambda call: current_identity() == "ann"}, TOKEN, None),
+    "no consent": (
+        {},
+        {**TOKENS, "may_read": lambda call: current_identity() == "bob"},
+        TOKEN,
+        Status.PERMISSION_DENIED,
+    ),
+    "the secret, denied": ({"authorize": only_calls}, {}, {"security": secret()}, Status.PERMISSION_DENIED),
 }
 
 
@@ -128,6 +138,54 @@ async def test_reading_all_states_needs_more_than_a_token(cli, tmp_path, rules, 
                 assert status is denial
         for command in ("state show", "state delete"):
             assert (await cli.attempt(command, nodes.peers["a"], "Wallet/ann"))[0] == 64 + Status.UNAUTHENTICATED.value
+
+
+class Forwarder(Wallet):
+    def __init__(self, client):
+        self._client = client
+
+    async def spread(self) -> list[Decimal]:
+        return [await self._client.actor(Wallet, key).deposit(Decimal(key)) for key in (1, 2, 3)]
+
+
+async def test_actor_of_another_kind_of_node_calls_through_a_client_and_one_of_the_group_cannot(tmp_path):
+    async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
+        options = {"factories": {Forwarder: lambda reference: Forwarder(client)}}
+        async with ActorCluster([Forwarder], **options) as sharded, ActorGroup([Forwarder], **options) as group:
+            assert await sharded.actor(Forwarder, "x").spread() == [1, 2, 3]
+            with pytest.raises(InvocationFailed, match=r"through a client or another node.*self\.actor"):
+                await group.actor(Forwarder, "x").spread()
+        assert [purse.balance for purse in (await states_of(client)).values()] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("actors", [None, []], ids=["without the argument", "without the class"])
+async def test_callback_of_a_voter_gets_no_call_of_a_class_that_another_has(tmp_path, actors):
+    async with wallets(tmp_path, "ab", started=False, invoke=lambda request: '"0"', machine=KeyValueStore) as nodes:
+        await nodes.start("a", wait=False)
+        await nodes.start("b", actors=actors)
+        await nodes.nodes["a"].wait_ready()
+        await nodes.nodes["b"].raft.read_index()
+        async with client_of(nodes) as client:
+            assert [await client.actor(Wallet, key).deposit(ONE) for key in range(20)] == [1] * 20
+
+
+async def test_client_has_more_watches_than_one_connection_takes(tmp_path):
+    async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
+        await client.actor(Wallet, "ann").deposit(ONE)
+        watches = [client.watch(Wallet) for _ in range(120)]
+        with anyio.fail_after(HANG):
+            assert [(await anext(each))[0] for each in watches] == ["ann"] * 120
+
+
+async def test_client_gets_a_result_of_more_than_half_an_entry(tmp_path):
+    async with wallets(tmp_path, "a", actors=[Boaster]) as nodes, client_of(nodes) as client:
+        assert len(await client.actor(Boaster, "ann").boast()) == 600_000
+
+
+class Boaster(Wallet):
+    async def boast(self) -> str:
+        await self.deposit(ONE)
+        return "x" * 600_000
 
 
 @stored_as("Wallet")

@@ -51,6 +51,12 @@ _BLOCKING: Final = (
 )
 
 
+def _lane_row(header: Header, reference: AddressableReference) -> str:
+    if header.derived:  # all nested calls of a turn on an OrbitNode have the sequence number of that turn's own call
+        return f"{LANE}{header.slot} {id_of(reference)}"
+    return f"{LANE}{header.caller}/{header.sequence % LANES}"
+
+
 class _Held(NamedTuple):
     """The leader has turned a call away, because a reminder holds the actor in this row."""
 
@@ -154,11 +160,7 @@ class Calls:
         field = key_field(reference)
         if len(reference.addressable_type) + len(str(field)) > _SHORT_ID and len(id_of(reference)) > MAX_ID:
             return refusal(f"the actor's type and key exceed {MAX_ID:,} characters, with their escapes")
-        lane = (
-            (f"{LANE}{header.caller}/{header.sequence % LANES}", header.sequence, header.repeated)
-            if header.slot
-            else None
-        )
+        lane = (_lane_row(header, reference), header.sequence, header.repeated) if header.slot else None
         what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
         request = "call", *what, lane, member, resumes
         key = self._key(invocation, header) if header.key else None
@@ -204,7 +206,7 @@ class Calls:
         return None if reason is None else refusal(reason)
 
     def _key(self, invocation: Invocation, header: Header) -> IdempotencyKey:
-        name = f"actor/{id_of(invocation.reference)}/{header.key}"
+        name = f"actor/{id_of(invocation.reference)} {header.key}"  # no ID has a space
         return IdempotencyKey(name, self._fingerprint(invocation, header.tags), DEFAULT_TTL)
 
     def _fingerprint(self, invocation: Invocation, tags: str) -> str:

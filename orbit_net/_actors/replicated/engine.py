@@ -102,7 +102,7 @@ class GroupActors:
         self.voters = VoterCode(node, classes, tasks)
         self.calls = Calls(node.node_id.key, group, classes, self.voters, self.holds)
         self.executor = CallExecutor(self, worker, group.key_time, node.config.election_timeout[0])
-        self._sender = OwnSender(self.calls, check_open)
+        self._sender = OwnSender(self.calls, check_open, self)
         self._dropped = DroppedFields()
         self.is_admitted = False
         self.obstacle: str | None = None

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_net._actors.classes.definition import TRANSACTIONAL
 from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.records.receipts import MAX_RESULT
 from orbit_net._actors.classes.records.schedule import after_failed_reminder, due_reminder, with_corrected_reminders
 from orbit_net._actors.classes.schema.guard import record_of
 from orbit_net._actors.quarantine import Quarantine
@@ -32,7 +33,7 @@ from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.common.model.reference import new_reference, new_string_key
 from orbit_net._transports.common.replication import Evaluation
 from orbit_net._transports.streams.failure import classes_of, refusal
-from orbit_net._transports.streams.reply_to import PLATFORM, SETTLED
+from orbit_net._transports.streams.reply_to import PLATFORM, SAVE_IN_DOUBT, SETTLED
 from orbit_net.model import AddressableReference, Int32Key, Invocation, InvocationFailure
 
 if TYPE_CHECKING:
@@ -48,6 +49,7 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 T = TypeVar("T")
 
+_NOT_KEPT: Final = "failed", "the call was applied, but its result was too large to keep for a retry", SAVE_IN_DOUBT, ""
 _WAITED: Final = (
     "has waited, and changed nothing. In a Raft group, a method runs in one step, and awaits only other actors, one at "
     "a time: wait in its caller or in a reminder that is not @transactional, or run the class on an OrbitNode"
@@ -123,7 +125,8 @@ class CallExecutor:
             if is_retry and isinstance(outcome, list) and outcome[2] == PLATFORM:
                 outcome[2] = SETTLED
             if writes or is_retry:
-                writes[row] = write_unicode_json((sequence, self._key_time(), outcome), may_be_deep=False)
+                kept = _NOT_KEPT if isinstance(outcome, str) and len(outcome) > MAX_RESULT else outcome
+                writes[row] = write_unicode_json((sequence, self._key_time(), kept), may_be_deep=False)
         return Evaluation(isinstance(result, str), outcome, writes)
 
     def _remind(self, actor: str, read: Read) -> Evaluation:

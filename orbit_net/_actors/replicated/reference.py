@@ -18,7 +18,7 @@ from orbit_net._base.validation import timeout_of
 from orbit_net._rpc.deadline import binding_deadline
 from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
-from orbit_net._transports.streams.chain import calling
+from orbit_net._transports.streams.chain import calling, cannot_wait
 from orbit_net._transports.streams.failure import exception_for
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.settings import LinkSettings
@@ -37,9 +37,10 @@ _TIMEOUT: Final = LinkSettings().timeout
 
 
 class OwnSender:
-    """Sends the invocations of a node's own program. ``check_open`` raises unless the node runs on this event loop."""
+    """Sends the invocations of ``engine`` and of its program. ``check_open`` raises unless it runs on this loop."""
 
-    def __init__(self, calls: Calls, check_open: Callable[[], object]) -> None:
+    def __init__(self, calls: Calls, check_open: Callable[[], object], engine: object) -> None:
+        self._engine = engine
         self._calls = calls
         self._check_open = check_open
 
@@ -61,6 +62,8 @@ class OwnSender:
                     "as @transactional, or run the class on an OrbitNode"
                 )
             return self._submit(invocation, header, timeout, "" if turn.over else RECORD + id_of(turn.reference))
+        if not turn.step.is_of(self._engine):
+            raise cannot_wait(invocation.reference)
         if header.key:
             raise InvocationFailed(
                 "in a Raft group, a nested call takes no idempotency_key: give the outer call one, which covers its "

@@ -121,6 +121,8 @@ class Reminders:
                 rest = await self._firing.fire(actor)
         except OrbitError as error:
             self._warn(actor, error)
+        except Exception:  # noqa: BLE001 - such as from a cancel scope that the method has left open
+            _log.exception("failed to fire a reminder of %s, retrying", actor)
         finally:
             del self._running[actor]
             if rest:

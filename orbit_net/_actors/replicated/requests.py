@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._actors.replicated.rows import version_of
 from orbit_net._transports.common.replication import Evaluation
 
 if TYPE_CHECKING:
     from orbit_net._transports.common.replication import Execute, Read
-
-KINDS: Final = ("call", "remind", "swap")
 
 
 def evaluate(classes: Execute | None, request: Any, read: Read) -> Evaluation:

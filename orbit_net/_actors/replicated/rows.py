@@ -8,7 +8,7 @@ from typing import Final
 RECORD: Final = "actor/1/"
 """With an ID of the state stores: that record as they have it, without receipts. A deleted actor has no row."""
 LANE: Final = "actor-lane/1/"
-"""With a caller and a lane: the sequence number, the key time and the outcome of the lane's last stored call."""
+"""With a caller's lane: the sequence number, the key time and the outcome of its last stored call."""
 CODE: Final = "actor-code/1/"
 """With a voter: for each class that it has last started with, the fields of a ``Code``."""
 DUE: Final = "actor-due/1/"

@@ -7,11 +7,12 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.classes.header import NO_HEADER, read_header
+from orbit_net._actors.replicated.callback import CallbackService
 from orbit_net._actors.replicated.calls import Call
 from orbit_net._base.observe.topics import observed
 from orbit_net._transports.common.model.message import DurableInvocation
 from orbit_net._transports.streams.arguments import unwrapped
-from orbit_net._transports.streams.connection_service import OrbitConnectionService, start_report
+from orbit_net._transports.streams.connection_service import start_report
 from orbit_net._transports.streams.failure import failure_of, refusal
 from orbit_net._transports.streams.reply_to import LOST, TIMED_OUT
 from orbit_net._transports.streams.settings import LinkSettings
@@ -34,28 +35,27 @@ _PATIENCE: Final = 2.5
 """Longest election timeouts for which a node waits for its leader, if the client can then try another node."""
 
 
-class ActorService(OrbitConnectionService):
+class ActorService(CallbackService):
     """Submits the invocations of ``types`` to the group of ``node``. Others go to ``invoke``, if there is one."""
 
     def __init__(
         self, node: RaftNode, calls: Calls, types: Collection[str], invoke: Any, security: ClusterSecurity | None
     ) -> None:
-        super().__init__(node.node_id, invoke, security=security)
-        self._raft = node
+        super().__init__(node, invoke, security)
         self._calls = calls
         self._types = types
         self._has_callback = invoke is not None
         self._runs_users_code = self._has_callback
 
-    def _starter(self, start: Callable[..., None]) -> Start:
+    def _is_class(self, actor_type: str) -> bool:
+        return actor_type in self._types or not self._has_callback or super()._is_class(actor_type)
+
+    def _class_starter(self, start: Callable[..., None]) -> Start:
         unstarted: deque[tuple[Invocation, Received]] = deque()
 
         def start_invocation(message: WireMessage, invocation: Invocation, received: Received) -> None:
-            if self._has_callback and invocation.reference.addressable_type not in self._types:
-                start(self._run, message, invocation, received)
-            else:
-                unstarted.append((invocation, received))
-                start(self._run_oldest, unstarted)
+            unstarted.append((invocation, received))
+            start(self._run_oldest, unstarted)
 
         return start_invocation
 

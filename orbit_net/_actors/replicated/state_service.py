@@ -104,7 +104,7 @@ class GroupStateService(StateService):
         self._check()
 
     async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
-        return await self._states.list(actor_type, prefix, after, limit)
+        return await self._states.page(actor_type, prefix, after, limit)
 
     async def _load(self, reference: AddressableReference) -> Record | None:
         participants = self._states.participants(reference.addressable_type)

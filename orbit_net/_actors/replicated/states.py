@@ -5,16 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakSet
 
+import anyio
+
+from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.store import REMINDERS, TableStore
 from orbit_net._actors.replicated.view import TableView
 from orbit_net._actors.state.ids import id_of
-from orbit_net._actors.state.listing import MAX_PAGE, list_actors
+from orbit_net._actors.state.listing import MAX_PAGE, KeyIterator, list_actors
 from orbit_net._actors.state.store import SCHEMAS
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._transports.raft.key_value.view import Pace
 from orbit_net._transports.raft.key_value.watch import Watch
-from orbit_net.errors import ConfigurationError, Overloaded
+from orbit_net.errors import ConfigurationError, Overloaded, StorageError
 from orbit_net.model import AddressableReference, NoKey, StringKey
 
 if TYPE_CHECKING:
@@ -134,7 +138,7 @@ class GroupStates:
 
         return ParticipantRows(actors, self.view, self.store)
 
-    async def list(
+    async def page(
         self, actor_type: str, prefix: str, after: str, limit: int = MAX_PAGE
     ) -> tuple[Sequence[Listed], str]:
         """Return a page of actors, and the next ``after``."""
@@ -174,3 +178,29 @@ class GroupStates:
         form, start, alone = await self._selection(actor_type, prefix)
         watch = Watch(self.view, alone or start, is_prefix=True, confirms=False)
         return Changes(form, watch, lambda row: row == alone or row.startswith(start))
+
+    # --- for the node's own program --------------------------------------------------------------
+
+    def key_iterator(self, actor_type: type | str, prefix: str) -> KeyIterator:
+        """Return the result of ``keys()``."""
+        return KeyIterator(self._list_ids, actor_type if isinstance(actor_type, str) else name_of(actor_type), prefix)
+
+    async def _list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
+        found, after = await self.page(actor_type, prefix, after)
+        return [each.actor for each in found], after
+
+    def scan_iterator(self, actor_type: type | str, prefix: str) -> StateIterator:
+        """Return the result of ``scan()``."""
+        return StateIterator(self.scan, actor_type, prefix)
+
+    def watch_iterator(self, actor_type: type | str, prefix: str) -> StateIterator:
+        """Return the result of ``watch()``."""
+        return StateIterator(self.watch, actor_type, prefix, self._resumes)
+
+    async def _resumes(self, error: Exception) -> bool:
+        """Return whether a watch lacks a leader to start, and then pause. Raises if the node has stopped."""
+        self.view.node.running()
+        if not isinstance(error, StorageError):
+            return False
+        await anyio.sleep(self.view.node.config.tick)
+        return True

@@ -101,6 +101,11 @@ class GroupTurn(Turn):
         self.is_atomic = False
         """Whether a transactional method is running."""
 
+    @property
+    def may_wait(self) -> bool:
+        """Whether it may send an invocation."""
+        return self.step.may_wait
+
     def invocation(self) -> CurrentInvocation:
         """Return what the running code may know about itself."""
         return _Unfenced(self.reference, None)
@@ -159,6 +164,10 @@ class Step:
         self.changes = 0
         self.lack: Lack | None = None
         self.held: str | None = None
+
+    def is_of(self, engine: object) -> bool:
+        """Return whether it runs in this engine, and not in that of another node in the process."""
+        return engine is self._engine
 
     def change(self, row: str, before: Document, after: Document, actor_class: ActorClass) -> None:
         """Replace an actor's document, which :meth:`load` has returned as ``before``."""
@@ -293,7 +302,7 @@ class Step:
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # also SystemExit, which would stop each leader in turn
-            if self.may_wait and anyio.current_effective_deadline() == -inf:
+            if self.may_wait and _is_cancellation(error):
                 raise
             if not (is_declared(error) or turn.over or self.lack or self.held):
                 cause = error.raised if isinstance(error, Mismatch) else None
@@ -307,6 +316,11 @@ class Step:
         if reason := turn.aborted or self._failure:
             return refusal(reason, ABORTED), document
         return result, document
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    """Return whether an error is that of a cancelled scope. Any other fails the turn, even in such a scope."""
+    return isinstance(error, anyio.get_cancelled_exc_class()) and anyio.current_effective_deadline() == -inf
 
 
 def _reminder_arguments(reminder: Reminder, turn: Turn) -> _Arguments:

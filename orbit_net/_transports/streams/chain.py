@@ -30,7 +30,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._transports.common.directory.incarnation import key_of_claim
 from orbit_net._transports.common.model.message import MAX_CALLERS
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, InvocationFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -75,6 +75,11 @@ class WaitChain:
         self.queued: float | None = None
         """The seconds for which its nested calls have waited behind other calls. None if it has made none."""
 
+    @property
+    def may_wait(self) -> bool:
+        """Whether it may send an invocation."""
+        return True
+
     def end(self) -> None:
         """Mark the turn or hook as finished."""
         self.over = True
@@ -118,6 +123,13 @@ def chain_of(waiting: WaitChain) -> tuple[AddressableReference, ...]:
             break
         chain[reference] = None
     return tuple(chain)
+
+
+def cannot_wait(reference: AddressableReference) -> InvocationFailed:
+    """Return the error for a turn that must not wait, and would have left the call running."""
+    return InvocationFailed(
+        f"cannot call {reference} through a client or another node: in a Raft group, use self.actor()"
+    )
 
 
 def comes_back(reference: AddressableReference) -> str:

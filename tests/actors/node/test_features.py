@@ -81,8 +81,8 @@ async def run(file):
 
 
 def print_features():
-    private = ("orbit_net._actors.", "orbit_net._transports.")
-    packages = {name.split(".")[2] for name in sys.modules if name.startswith(private)}
+    private = ("orbit_net._actors.sharded.", "orbit_net._transports.")
+    packages = {name.removeprefix(one).split(".")[0] for one in private for name in sys.modules if name.startswith(one)}
     print(*sorted(packages & {"keyspace", "raft"}))
 """
 STARTS = {

@@ -156,6 +156,13 @@ async def test_key_belongs_to_one_actor_and_one_call_and_a_failure_leaves_it_unu
     assert await cluster.actor(Wallet, "ann").read() == Purse(FIVE)
 
 
+async def test_keys_of_two_actors_never_collide(start):
+    cluster = await start()
+    await cluster.actor(Wallet, "ann", idempotency_key="x").deposit(FIVE)
+    await cluster.actor(Wallet, None, idempotency_key="ann/x").deposit(FIVE)
+    assert await cluster.actor(Wallet).read() == Purse(FIVE)
+
+
 async def test_keys_of_each_kind_are_listed_in_one_order_without_the_deleted(start):
     cluster = await start()
     for key in ("b", "a/é", 5, Int32Key(5), None, "gone"):

@@ -128,3 +128,29 @@ async def test_periodic_reminder_resumes_after_a_clock_that_was_a_year_ahead(act
     await group.restart()
     await anyio.sleep(3.5 * 3_600)
     assert (await group.actor(Saver, "ann").read()).balance in (3, 4)
+
+
+class Clumsy(Wallet):
+    async def plan(self, method: str) -> None:
+        self.set_reminder("plan", getattr(self, method), after=0)
+
+    async def _raise_late(self) -> None:
+        with anyio.CancelScope(shield=True):
+            await anyio.sleep(70)
+        raise ConnectionRefusedError
+
+    async def _raise_in_a_group(self) -> None:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._raise_late)
+
+    async def _exit(self) -> None:
+        raise SystemExit
+
+
+@pytest.mark.parametrize("method", ["_raise_late", "_raise_in_a_group", "_exit"])
+async def test_reminder_that_raises_even_after_its_cancellation_stops_no_node(actor_cluster, caplog, method):
+    group = await actor_cluster(Clumsy, group=True)
+    await group.actor(Clumsy, "ann").plan(method)
+    await anyio.sleep(150)
+    assert caplog.text.count("reminder 'plan' of Clumsy/ann failed, retrying") > 1
+    assert await group.actor(Clumsy, "bob").deposit(Decimal(1)) == 1

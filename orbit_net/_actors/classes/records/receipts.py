@@ -123,7 +123,7 @@ TABLES: Final = ("keys", "slots", "retries")
 FIELDS: Final = (*TABLES, "leads", "deleted")
 """All the fields of a record that belong to its receipts."""
 
-_MAX_RESULT: Final = 16_384
+MAX_RESULT: Final = 16_384
 """Maximum bytes of a result that a receipt keeps."""
 _MAX_TABLE: Final = 128 * 1_024
 """Maximum bytes of one table, without its notes."""
@@ -416,7 +416,7 @@ class Receipts(NamedTuple):
 
     def with_success(self, header: Header, fingerprint: Fingerprint | None, result: str, now: int) -> Receipts:
         """Return the receipts after a call that succeeded."""
-        kept, receipts = result if len(result) <= _MAX_RESULT and result.isascii() else _kept(result), self
+        kept, receipts = result if len(result) <= MAX_RESULT and result.isascii() else _kept(result), self
         if fingerprint is not None:
             if header.derived:  # 0.2.0 expects no digest there
                 receipt = Receipt(now, "", kept, None, f"{fingerprint.request} {fingerprint.digests}".strip())
@@ -469,9 +469,9 @@ def _is_same_call(receipt: Receipt, header: Header, fingerprint: Fingerprint) ->
 
 def _kept(result: str) -> str | None:
     """Return a result without escapes for non-ASCII text, or None if it is too large to keep."""
-    if "\\u" in result and len(result) <= 6 * _MAX_RESULT:
+    if "\\u" in result and len(result) <= 6 * MAX_RESULT:
         result = write_unicode_json(read_json(result))
-    return result if size_of(result) <= _MAX_RESULT else None
+    return result if size_of(result) <= MAX_RESULT else None
 
 
 _read_entries: Final = Converters().of(dict[str, Receipt]).decode

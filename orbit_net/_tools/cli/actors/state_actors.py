@@ -308,7 +308,9 @@ async def _service(target: str, connection: ConnectionOptions, actor: str = "") 
             yield StateServiceStub(channel, **connection.for_calls())
         except RpcError as error:
             if error.status is Status.UNIMPLEMENTED:
-                raise CommandError(f"{channel.target} has neither actor classes nor replicated participants") from error
+                raise CommandError(
+                    f"{channel.target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states"
+                ) from error
             if error.status is Status.NOT_FOUND and actor.partition("/")[2].removeprefix("-").isdecimal():
                 raise RpcError(error.status, f"{error.message}; for an integer key, add --key-type int") from error
             raise

@@ -143,7 +143,9 @@ async def _check_cluster(
         raise CommandError(str(error), 2) from error
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(f"{target} has neither actor classes nor replicated participants", 2) from error
+            raise CommandError(
+                f"{target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states", 2
+            ) from error
         raise
 
 
@@ -237,7 +239,9 @@ def migrate(
         earlier = anyio.run(run)
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(f"{target} has neither actor classes nor replicated participants") from error
+            raise CommandError(
+                f"{target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states"
+            ) from error
         raise
     if json:
         print(json_format.dumps({"type": actor_type, **totals, "earlier_schemas": earlier}))

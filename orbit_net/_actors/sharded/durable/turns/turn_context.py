@@ -101,7 +101,8 @@ class TurnContext(CallingTurn):
         self, method: MethodDefinition, placed: Sequence[Any], named: Mapping[str, Any], tags: str = ""
     ) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """Convert a call's arguments, and take their fingerprint if the call has a key. Raises :class:`Mismatch`."""
-        placed, named = tagged(placed, named, tags)
+        if tags:  # hot path
+            placed, named = tagged(placed, named, tags)
         arguments = self.decoded(method, placed, named, is_tagged=bool(tags))
         header = self.header
         if header.key and self.owner.definition.stateful:

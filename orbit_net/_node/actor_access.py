@@ -5,13 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
-import anyio
-
-from orbit_net._actors.actor_type import name_of
-from orbit_net._actors.client.states import StateIterator
-from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.lifecycle import Openable
-from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -68,13 +62,7 @@ class ActorAccess(Openable):
 
     def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ActorNode.keys`."""
-        states = self._open_states()
-
-        async def read(name: str, prefix: str, after: str) -> tuple[list[str], str]:
-            found, after = await states.list(name, prefix, after)
-            return [each.actor for each in found], after
-
-        return KeyIterator(read, actor_type if isinstance(actor_type, str) else name_of(actor_type), prefix)
+        return self._open_states().key_iterator(actor_type, prefix)
 
     @overload
     def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
@@ -89,7 +77,7 @@ class ActorAccess(Openable):
         call, and need not be closed. For the name of a class or of a replicated participant, the states are JSON.
         Iterating raises :class:`StorageError` without a leader.
         """
-        return StateIterator(self._open_states().scan, actor_type, prefix)
+        return self._open_states().scan_iterator(actor_type, prefix)
 
     @overload
     def watch(
@@ -106,9 +94,4 @@ class ActorAccess(Openable):
         of one transaction arrive one by one. It waits while the node has no leader, and raises once the node has
         stopped. A cancelled wait loses no change, and the iterator need not be closed.
         """
-        return StateIterator(self._open_states().watch, actor_type, prefix, self._resumes_watch)
-
-    async def _resumes_watch(self, error: Exception) -> bool:
-        self._open_states().view.node.running()
-        await anyio.sleep(0.1)
-        return isinstance(error, StorageError)
+        return self._open_states().watch_iterator(actor_type, prefix)

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import anyio
 
-from orbit_net._actors.replicated.access import ActorAccess
 from orbit_net._actors.replicated.classes import classes_of
 from orbit_net._actors.replicated.engine import GroupActors, Timing
 from orbit_net._actors.replicated.requests import evaluate
@@ -18,6 +17,7 @@ from orbit_net._actors.replicated.worker import Worker
 from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
+from orbit_net._node.actor_access import ActorAccess
 from orbit_net._transports.raft.node import RaftNode
 from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.model import NodeId
