@@ -151,6 +151,7 @@ class Clumsy(Wallet):
 async def test_reminder_that_raises_even_after_its_cancellation_stops_no_node(actor_cluster, caplog, method):
     group = await actor_cluster(Clumsy, group=True)
     await group.actor(Clumsy, "ann").plan(method)
-    await anyio.sleep(150)
+    await anyio.sleep(160)
     assert caplog.text.count("reminder 'plan' of Clumsy/ann failed, retrying") > 1
     assert await group.actor(Clumsy, "bob").deposit(Decimal(1)) == 1
+    await group.aclose()  # in virtual time, since that waits for the shielded sleep
