@@ -1,6 +1,7 @@
 """Deterministic simulation of embedded nodes with replicated participants, mixed transactions and keys."""
 
 from dataclasses import replace
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -8,8 +9,9 @@ import pytest
 from orbit_net._transports.transactions.core.participant import ParticipantCore
 from orbit_net._transports.transactions.participating.host import ParticipantHost
 from support.mutation import Bug
-from support.simulation.group.bugs import BUGS
+from support.simulation.group.bugs import BUGS, STRANDING_BUGS
 from support.simulation.group.cluster import Cluster, Variant
+from support.simulation.group.faults import GroupFaults
 from support.simulation.group.run import count, simulate
 from support.simulation.runs import assert_detected, assert_deterministic
 
@@ -58,6 +60,34 @@ def test_group_simulation_finds_a_bug_in_one_phase(monkeypatch, bug):
     assert_detected(simulate_hosted, bug)
 
 
+def simulate_stranded(seed):
+    """Pause the coordinator of each of the first mixed transactions before its decision, and destroy the next one."""
+    variant = replace(Variant.of(seed), hosts={"Till": "h"}, voters="abc", every=1e6, ambush=0.0, themes=())
+    decisions = iter(range(4))
+
+    def strand(faults, host):
+        number = next(decisions, None)
+        if number == 3:
+            host.pause(1)
+            faults.world.after(0, partial(faults.lose_disk, cluster.members[host.name], is_final=True))
+        elif number is not None:
+            host.pause(9)
+            faults.quiet_until = faults.world.now + 10
+
+    with Cluster(seed, variant) as cluster, mock.patch.object(GroupFaults, "strand", strand):
+        cluster._lose_coordinator = lambda: None
+        cluster.clients._limit = lambda: None
+        cluster.run(60)
+
+
+@pytest.mark.stress
+@pytest.mark.parametrize("name", STRANDING_BUGS)
+def test_group_simulation_finds_a_bug_around_a_stranded_coordinator(monkeypatch, name):
+    simulate_stranded(1)
+    STRANDING_BUGS[name].inject(monkeypatch)
+    assert_detected(simulate_stranded, STRANDING_BUGS[name])
+
+
 def test_group_simulation_is_deterministic_across_processes():
     assert_deterministic(
         "from support.simulation.group.run import simulate\n"
@@ -67,7 +97,7 @@ def test_group_simulation_is_deterministic_across_processes():
 
 
 def test_every_group_mutation_still_applies_to_the_source():
-    for bug in BUGS.values():
+    for bug in (BUGS | STRANDING_BUGS).values():
         with pytest.MonkeyPatch.context() as patch:
             bug.inject(patch)
 

@@ -24,7 +24,7 @@ from orbit_net._transports.transactions.replicated.decisions import GroupDecisio
 from orbit_net._transports.transactions.replicated.execution import Executor
 from support.mutation import Bug
 
-__all__ = ["BUGS"]
+__all__ = ["BUGS", "STRANDING_BUGS"]
 
 _EARLY_REFUSAL = """node = self._node
     if node.is_leader() and key is None and request[0] == "commit":
@@ -79,18 +79,8 @@ BUGS = {
     ),
     "a transaction is resent after its key has expired": Bug(SystemClient, "settle", "_CERTAIN * holds", "1e9", seed=5),
     # --- mixed transactions
-    "a commit ignores the coordinator's epoch": Bug(
-        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False", seed=97
-    ),
     "a recorded commit is resolved as aborted": Bug(
         execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
-    ),
-    "only the coordinator reports an outcome": Bug(
-        GroupDecisions,
-        "state_for_participant",
-        "if known is not None and",
-        "if identity.coordinator != self.node_id or known is not None and",
-        seed=20,
     ),
     # --- reads
     "a member reads without a read index": Bug(
@@ -117,3 +107,16 @@ BUGS = {
         RaftLog, "first_snapshot", "if self.initial_state is None or", "if True or", seed=3
     ),
 }
+
+STRANDING_BUGS = {
+    "a commit ignores the coordinator's epoch": Bug(
+        Executor, "_commit", "read(epoch_row(decision.coordinator)) != decision.epoch", "False"
+    ),
+    "only the coordinator reports an outcome": Bug(
+        GroupDecisions,
+        "state_for_participant",
+        "if known is not None and",
+        "if identity.coordinator != self.node_id or known is not None and",
+    ),
+}
+"""These need a coordinator that stops just before its decision, which ordinary runs seldom have."""
