@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
 import anyio.lowlevel
 
 from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.state.listing import plain_key
+from orbit_net._base.aio.slices import Breaks
 from orbit_net._base.validation import invalid_argument
 
 if TYPE_CHECKING:
@@ -20,9 +21,6 @@ Row: TypeAlias = tuple[str, str | None]
 """An actor's ID, and its record, or None after its deletion."""
 Page: TypeAlias = tuple[list[Row], bool]
 """Rows, and whether all that existed at the start have been read by now."""
-
-_ROWS_PER_STEP: Final = 16
-"""Rows that are decoded between two checkpoints. A concurrent call needs several steps of the event loop."""
 
 
 class Pages(Protocol):
@@ -58,6 +56,7 @@ class StateIterator:
         self._resumes = resumes
         self._pages: Pages | None = None
         self._rows: deque[Row] = deque()
+        self._breaks: Breaks | None = None
         self._is_over = False
         self._failure: Exception | None = None
         self._known: dict[str, int] = {}
@@ -69,8 +68,9 @@ class StateIterator:
         return self
 
     async def __anext__(self) -> tuple[PlainKey, Any]:
-        if len(self._rows) % _ROWS_PER_STEP == _ROWS_PER_STEP - 1:
-            await anyio.lowlevel.checkpoint()
+        self._breaks = self._breaks or Breaks()
+        if self._rows and self._breaks.is_due():
+            await self._breaks.take()
         if not await self.fill():
             raise StopAsyncIteration
         return self.take()

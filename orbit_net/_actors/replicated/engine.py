@@ -31,6 +31,7 @@ from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.model.key import key_of
+from orbit_net._transports.raft.key_value.sorted_keys import end_of
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net.errors import ConfigurationError, RaftError, StorageError
 from orbit_net.model import AddressableReference
@@ -204,25 +205,21 @@ class GroupActors:
 
     async def _check_not_participant(self, name: str) -> None:
         prefix = state_row(name, "")
-
-        def check(row: str) -> None:
-            if row.startswith(prefix):
-                raise ConfigurationError(
-                    f"the actor class {name} would start empty, although the Raft group has states of a participant "
-                    "of that name: rename the class, and copy the states through its methods"
-                )
-
-        await for_each(list(self._group.table), check)
+        if await self._view.between(prefix, end_of(prefix), 1):
+            raise ConfigurationError(
+                f"the actor class {name} would start empty, although the Raft group has states of a participant of "
+                "that name: rename the class, and copy the states with a program"
+            )
 
     async def _sweep_lanes(self) -> None:
         """Remove the rows of the lanes that have been idle for a day, as those of a client that has ended."""
         table, before, old = self._group.table, self._group.key_time() - DEFAULT_TTL, {}
 
         def note(row: str) -> None:
-            if row.startswith(LANE) and (text := table.get(row)) is not None and read_own_json(text)[1] < before:
+            if (text := table.get(row)) is not None and read_own_json(text)[1] < before:
                 old[row] = text
 
-        await for_each(list(table), note)
+        await for_each(await self._view.keys(LANE), note)
         for row, text in old.items():
             with suppress(StorageError):  # it is in use again, or the next sweep gets it
                 await self.store.swap({row: version_of(text)}, {row: None})

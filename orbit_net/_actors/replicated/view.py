@@ -5,9 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-import anyio.lowlevel
-
-from orbit_net._base.aio.slices import for_each
+from orbit_net._base.aio.slices import Breaks, for_each
 from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.subscribers import Subscribers
 
@@ -73,7 +71,7 @@ class TableView:
 
     async def between(self, start: str, end: str | None, limit: int | None = None) -> list[str]:
         """Return the sorted rows of a range within the family of ``start``, as they are when it returns."""
-        family = _family(start)
+        family, breaks = _family(start), Breaks()
         while True:
             if family not in self._indexes:
                 self._indexes[family] = _Index(self.table)
@@ -84,7 +82,8 @@ class TableView:
             for row in rows:
                 if row.startswith(family):
                     index.set(row, is_stored=row in self.table)
-            await anyio.lowlevel.checkpoint()
+            if breaks.is_due():
+                await breaks.take()
 
     async def keys(self, prefix: str) -> list[str]:
         """Return the sorted rows that start with ``prefix``."""

@@ -38,7 +38,7 @@ BUGS = {
     # --- the leader
     "the overlay is kept across terms": Bug(Evaluator, "_trim_overlay", "if term != self._term:", "if False:", seed=2),
     "a request is evaluated before earlier terms are applied": Bug(
-        Evaluator, "append", "if applied < core.tracker.start:", "if False:", seed=13
+        Evaluator, "append", "if applied < core.tracker.start:", "if False:", seed=19
     ),
     "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "return await", _EARLY_REFUSAL, seed=4),
     "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
@@ -93,7 +93,7 @@ BUGS = {
         read, "_is_of_unwritten", "return ", "return False and ", seed=3
     ),
     "a first write starts from the leader's initial state": Bug(
-        Executor, "_commit", "initial_state_in(reads[name])", "None", seed=4
+        Executor, "_commit", "initial_state_in(reads[name])", "None", seed=13
     ),
     "two first writes do not conflict": Bug(behaviours, "check_unchanged", "if is_unwritten and", "if"),
     # --- replicas
