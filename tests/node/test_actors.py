@@ -11,12 +11,13 @@ import pytest
 
 import orbit_net.sync
 from orbit_net.actors import Actor, connect, stored_as
-from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, RpcError
+from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed, Overloaded, RpcError
 from orbit_net.interceptors import BearerAuthentication, BearerToken, current_identity
 from orbit_net.model import Invocation
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.observe import InvocationEnded, observe
 from orbit_net.raft import KeyValueStore
+from orbit_net.server import ServerSettings
 from orbit_net.status import Status
 from orbit_net.testing import ActorCluster, ActorGroup
 from support.command_line import CommandLine
@@ -144,6 +145,11 @@ class Forwarder(Wallet):
     def __init__(self, client):
         self._client = client
 
+    async def check(self) -> Decimal:
+        if not (balance := (await self._client.actor(Wallet, "ann").read()).balance):
+            raise TooPoor("nothing yet")
+        return balance
+
     async def spread(self) -> list[Decimal]:
         return [await self._client.actor(Wallet, key).deposit(Decimal(key)) for key in (1, 2, 3)]
 
@@ -158,6 +164,39 @@ async def test_actor_of_another_kind_of_node_calls_through_a_client_and_one_of_t
         assert [purse.balance for purse in (await states_of(client)).values()] == [1, 2, 3]
 
 
+async def test_nested_read_of_a_failed_turn_with_a_key_is_made_again(tmp_path):
+    async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
+        async with ActorCluster([Forwarder], factories={Forwarder: lambda reference: Forwarder(client)}) as sharded:
+            checker = sharded.actor(Forwarder, "x", idempotency_key="key")
+            with pytest.raises(TooPoor):
+                await checker.check()
+            await client.actor(Wallet, "ann").deposit(ONE)
+            assert await checker.check() == 1
+
+
+async def test_voter_without_the_class_leaves_a_call_with_a_key_to_another(tmp_path):
+    async with wallets(tmp_path, "ab", started=False) as nodes:
+        await nodes.start("a", wait=False)
+        await nodes.start("b", actors=[])
+        await nodes.nodes["a"].wait_ready()
+        await nodes.nodes["b"].raft.read_index()
+        assert await nodes.nodes["a"].actor(Wallet, "ann", idempotency_key="key").deposit(ONE) == 1
+        with pytest.raises(Overloaded, match="with a key, it needs a node with its code"):
+            await nodes.nodes["b"].actor(Wallet, "ann", idempotency_key="key").deposit(ONE)
+        async with client_of(nodes) as client:
+            for key in range(10):
+                assert [await client.actor(Wallet, key, idempotency_key="key").deposit(ONE) for _ in "12"] == [1, 1]
+
+
+async def test_rows_of_a_client_are_removed_a_day_after_its_last_call(actor_cluster):
+    group = await actor_cluster(Wallet, group=True)
+    states = group._open_states()
+    rows = {f"actor-lane/1/gone/{lane}": json.dumps([1, states.group.key_time(), "null"]) for lane in range(150)}
+    await states.store.swap({}, rows)
+    await anyio.sleep(2e6)
+    assert not rows.keys() & states.group.table.keys()
+
+
 @pytest.mark.parametrize("actors", [None, []], ids=["without the argument", "without the class"])
 async def test_callback_of_a_voter_gets_no_call_of_a_class_that_another_has(tmp_path, actors):
     async with wallets(tmp_path, "ab", started=False, invoke=lambda request: '"0"', machine=KeyValueStore) as nodes:
@@ -170,11 +209,14 @@ async def test_callback_of_a_voter_gets_no_call_of_a_class_that_another_has(tmp_
 
 
 async def test_client_has_more_watches_than_one_connection_takes(tmp_path):
-    async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
+    async with (
+        wallets(tmp_path, "a", server=ServerSettings(max_concurrent_streams=10)) as nodes,
+        client_of(nodes) as client,
+    ):
         await client.actor(Wallet, "ann").deposit(ONE)
-        watches = [client.watch(Wallet) for _ in range(120)]
+        watches = [client.watch(Wallet) for _ in range(35)]
         with anyio.fail_after(HANG):
-            assert [(await anext(each))[0] for each in watches] == ["ann"] * 120
+            assert [(await anext(each))[0] for each in watches] == ["ann"] * 35
 
 
 async def test_client_gets_a_result_of_more_than_half_an_entry(tmp_path):

@@ -32,7 +32,7 @@ async def test_stored_rows_give_their_states_their_reminder_and_the_outcome_of_a
     await group._engine().store.swap({}, ROWS)
     assert group._engine().voters.of_type("Wallet") == {}  # the row is that of another voter
     await group.restart(Changed)
-    retry = "call", "Wallet", "ann", "deposit", '["5"]', "", ["actor-lane/1/client/0", 1 << 20, True], "", False
+    retry = "call", "Wallet", "ann", "deposit", '["5"]', "", ["actor-lane/1/client/0", 1 << 20, True, False], "", False
     assert (await group._open_states().group.submit(retry, None, 1)).result == '"5"'
     await anyio.sleep(10)
     assert await states_of(group, Changed) == {"ann": Purse(Decimal(5), ["é"]), 7: Purse(notes=["mail"])}

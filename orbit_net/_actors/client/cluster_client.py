@@ -13,6 +13,7 @@ is still starting therefore succeeds once that node has joined.
 from __future__ import annotations
 
 from contextvars import Context
+from dataclasses import replace
 from functools import partial
 from random import Random
 from secrets import token_hex
@@ -23,7 +24,7 @@ import anyio
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.client.invoker import Invoker
-from orbit_net._actors.client.remote_states import RemoteStates
+from orbit_net._actors.client.remote_states import MAX_CONNECTIONS, RemoteStates
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.closing import run_close
@@ -246,7 +247,9 @@ class _ClientCaller(Caller):
         )
         invoker.use(gateways, credentials, self._tasks)
         self._gateways = invoker
-        self.states = RemoteStates(channels, lambda: invoker.targets, lambda: self._tasks.running)
+        scaled = replace(self.settings.channel_settings(), max_connections_per_subchannel=MAX_CONNECTIONS)
+        readers = ChannelFactory(tls=channels.loaded, interceptors=interceptors, connector=connector, settings=scaled)
+        self.states = RemoteStates(readers, lambda: invoker.targets, lambda: self._tasks.running)
 
     def _class_named(self, name: str) -> None:
         return None

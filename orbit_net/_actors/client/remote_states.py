@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
-from weakref import WeakSet
 
 import anyio
 
@@ -23,8 +22,8 @@ if TYPE_CHECKING:
 
 _SILENCE: Final = 15.0
 """Seconds without a page after which a node counts as lost. An idle watch gets an empty one far more often."""
-_STREAMS: Final = 50
-"""Streams on one connection. A node takes 100, and a further one would wait for ever behind open watches."""
+MAX_CONNECTIONS: Final = 1_000
+"""Connections to one node. Each takes only so many streams, and a further one would wait behind open watches."""
 _PAUSE: Final = 0.25
 _NO_NODE: Final = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED)
 _TRY_ANOTHER: Final = (*_NO_NODE, Status.UNIMPLEMENTED, Status.RESOURCE_EXHAUSTED)
@@ -54,13 +53,13 @@ class RemoteStates:
         self._factory = channels
         self._targets = targets
         self._is_open = is_open
-        self._channels: list[tuple[str, Channel, WeakSet[_Stream]]] = []
+        self._channels: dict[str, Channel] = {}
 
     async def open(self, actor_type: str, prefix: str, *, watch: bool) -> _Stream:
         """Return the pages from the first node that can serve them. Raises :class:`RpcError`."""
         request, errors = ReadStatesRequest(type=actor_type, prefix=prefix, watch=watch), []
         for target in self._targets():
-            stream = await self._new_stream(target, request)
+            stream = _Stream(StateServiceStub(await self._channel(target)).read_states(request))
             try:
                 stream.first = await stream.next_page()
             except RpcError as error:
@@ -71,16 +70,13 @@ class RemoteStates:
                 return stream
         raise next((error for error in errors if error.status is not Status.UNIMPLEMENTED), errors[0])
 
-    async def _new_stream(self, target: str, request: ReadStatesRequest) -> _Stream:
-        while self._is_open():
-            for its_target, channel, streams in self._channels:
-                if its_target == target and len(streams) < _STREAMS:
-                    streams.add(stream := _Stream(StateServiceStub(channel).read_states(request)))
-                    return stream
-            channel = self._factory.make(target)
-            self._channels.append((target, channel, WeakSet()))
+    async def _channel(self, target: str) -> Channel:
+        if not self._is_open():
+            raise ConfigurationError("the client is not open: use it inside 'async with'")
+        if target not in self._channels:
+            channel = self._channels[target] = self._factory.make(target)
             await channel.open()
-        raise ConfigurationError("the client is not open: use it inside 'async with'")
+        return self._channels[target]
 
     async def resumes(self, error: Exception) -> bool:
         """Return whether a watch goes on after an error, and then pause."""
@@ -91,4 +87,4 @@ class RemoteStates:
 
     async def aclose(self) -> None:
         """End all streams."""
-        await close_in_turn(*(channel.aclose for _, channel, _ in self._channels))
+        await close_in_turn(*(channel.aclose for channel in self._channels.values()))

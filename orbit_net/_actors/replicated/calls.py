@@ -20,7 +20,7 @@ from orbit_net._actors.replicated.step import Lack
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey, digest
+from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.forwarding.core import ResentTooOften
 from orbit_net._transports.streams.failure import refusal
@@ -43,6 +43,7 @@ _PAUSE: Final = 0.05
 _SHORT_ID: Final = MAX_ID // 16
 """Characters of a type and a key that certainly fit an ID, although each may need twelve there."""
 _REUSED: Final = "the idempotency key was already used with another method or other arguments"
+_EVALUATED: Final = Verdict.SUCCEEDED, Verdict.FAILED, Verdict.REPEATED
 _HELD: Final = "a reminder of an actor that it needs is still running"
 _CYCLE: Final = "deadlock: the call needs an actor whose reminder is waiting for this one"
 _BLOCKING: Final = (
@@ -160,7 +161,7 @@ class Calls:
         field = key_field(reference)
         if len(reference.addressable_type) + len(str(field)) > _SHORT_ID and len(id_of(reference)) > MAX_ID:
             return refusal(f"the actor's type and key exceed {MAX_ID:,} characters, with their escapes")
-        lane = (_lane_row(header, reference), header.sequence, header.repeated) if header.slot else None
+        lane = (_lane_row(header, reference), header.sequence, header.repeated, header.derived) if header.slot else None
         what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
         request = "call", *what, lane, member, resumes
         key = self._key(invocation, header) if header.key else None
@@ -190,12 +191,12 @@ class Calls:
     def _result_of(self, outcome: Outcome) -> str | InvocationFailure | _Held | None:
         """Return None if another leader may run the call."""
         verdict, result, _ = outcome
-        if verdict is Verdict.SUCCEEDED or verdict is Verdict.REPEATED:
-            return str(result)
         if verdict is Verdict.KEY_REUSED:
             return refusal(_REUSED, SETTLED)
-        if verdict is not Verdict.FAILED:
+        if verdict not in _EVALUATED:
             return refusal(f"nothing was saved: {result}", SAVE_FAILED)
+        if isinstance(result, str):
+            return result
         if result is None:  # that leader is starting
             return None
         if result[0] == "failed":
@@ -207,14 +208,22 @@ class Calls:
 
     def _key(self, invocation: Invocation, header: Header) -> IdempotencyKey:
         name = f"actor/{id_of(invocation.reference)} {header.key}"  # no ID has a space
-        return IdempotencyKey(name, self._fingerprint(invocation, header.tags), DEFAULT_TTL)
+        return IdempotencyKey(name, self._fingerprint(invocation, header), DEFAULT_TTL)
 
-    def _fingerprint(self, invocation: Invocation, tags: str) -> str:
+    def _fingerprint(self, invocation: Invocation, header: Header) -> str:
+        """Return what all voters take for the same call. Raises :class:`Overloaded` if only another can know that."""
+        actor_type = invocation.reference.addressable_type
         try:
-            actor_class = self._classes[invocation.reference.addressable_type]
-            sent: Any = tagged(*actor_class.bind(invocation), tags)
+            actor_class = self._classes[actor_type]
+            sent: Any = tagged(*actor_class.bind(invocation), header.tags)
             method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
             arguments = visiting(unknown, method.decode, *sent)
-            return Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None).canonical
-        except Exception:  # noqa: BLE001 - the leader reports invalid arguments, or has other code
-            return digest(f"{invocation.method}\n{invocation.arguments}".encode(errors="replace").hex())
+            found = Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
+        except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
+            if self._voters.has_other_code(actor_type):
+                text = (
+                    f"{invocation.reference}.{invocation.method} was not run: with a key, it needs a node with its code"
+                )
+                raise Overloaded(text) from None
+            return ""
+        return found.digests.split()[-1] if header.origin else found.canonical

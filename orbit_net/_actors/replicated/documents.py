@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.records.document import Document, expecting_document, parse_record, read_document
 from orbit_net._actors.classes.records.reminders import CLOCK_STEP
 from orbit_net._actors.replicated.rows import CLOCK, RECORD, due_row
-from orbit_net._actors.state.store import MAX_STATE
 from orbit_net._base.lru import BoundedDict
 
 if TYPE_CHECKING:
@@ -62,12 +60,10 @@ class Documents:
     def writes(
         self, row: str, before: Document, after: Document, definition: ActorDefinition, read: Read
     ) -> dict[str, str | None]:
-        """Return the rows that replace an actor's document. Raises :class:`Mismatch` if it is too large."""
+        """Return the rows that replace an actor's document."""
         text = None
         if after.state is not None or after.reminders:
             text = after.text(definition.version)
-            if 4 * len(text) > MAX_STATE and (size := len(text.encode())) > MAX_STATE:
-                raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
             self._cache_for(text)[row] = text, after
         writes = {row: text}
         if before.reminders and before.due is not None:

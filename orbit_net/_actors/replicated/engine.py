@@ -53,6 +53,7 @@ _MEANWHILE: Final = ". That command needs a majority: meanwhile run the previous
 _PAUSE: Final = 0.1
 """Seconds between two attempts to admit the classes."""
 _SWEEP_INTERVAL: Final = 3_600.0
+_SWEEP_ROWS: Final = 100
 
 
 class Timing(NamedTuple):
@@ -213,13 +214,14 @@ class GroupActors:
 
     async def _sweep_lanes(self) -> None:
         """Remove the rows of the lanes that have been idle for a day, as those of a client that has ended."""
-        table, before, old = self._group.table, self._group.key_time() - DEFAULT_TTL, {}
+        table, before, old = self._group.table, self._group.key_time() - DEFAULT_TTL, []
 
         def note(row: str) -> None:
             if (text := table.get(row)) is not None and read_own_json(text)[1] < before:
-                old[row] = text
+                old.append((row, version_of(text)))
 
         await for_each(await self._view.keys(LANE), note)
-        for row, text in old.items():
-            with suppress(StorageError):  # it is in use again, or the next sweep gets it
-                await self.store.swap({row: version_of(text)}, {row: None})
+        for start in range(0, len(old), _SWEEP_ROWS):
+            versions = dict(old[start : start + _SWEEP_ROWS])
+            with suppress(StorageError):  # one is in use again, and the next sweep gets the others
+                await self.store.swap(versions, dict.fromkeys(versions))

@@ -50,6 +50,7 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 T = TypeVar("T")
 
 _NOT_KEPT: Final = "failed", "the call was applied, but its result was too large to keep for a retry", SAVE_IN_DOUBT, ""
+_OVERTAKEN: Final = "failed", "the caller has made a later call since, so this one is not repeated", SAVE_IN_DOUBT, ""
 _WAITED: Final = (
     "has waited, and changed nothing. In a Raft group, a method runs in one step, and awaits only other actors, one at "
     "a time: wait in its caller or in a reminder that is not @transactional, or run the class on an OrbitNode"
@@ -120,14 +121,17 @@ class CallExecutor:
         if step.held is not None or step.lack is not None:
             return _discarded(step)
         outcome = result if isinstance(result, str) else _failed(result)
+        uses_key = isinstance(result, str)
         if lane is not None:
-            row, sequence, is_retry = lane
+            row, sequence, is_retry, is_derived = lane
+            if is_derived and not (writes or is_retry):  # as on an OrbitNode, a nested read is made again
+                uses_key = False
             if is_retry and isinstance(outcome, list) and outcome[2] == PLATFORM:
                 outcome[2] = SETTLED
             if writes or is_retry:
                 kept = _NOT_KEPT if isinstance(outcome, str) and len(outcome) > MAX_RESULT else outcome
                 writes[row] = write_unicode_json((sequence, self._key_time(), kept), may_be_deep=False)
-        return Evaluation(isinstance(result, str), outcome, writes)
+        return Evaluation(uses_key, outcome, writes)
 
     def _remind(self, actor: str, read: Read) -> Evaluation:
         engine, reference, row = self._engine, reference_of(actor), RECORD + actor
@@ -208,4 +212,4 @@ def _earlier_outcome(read: Read, row: str, sequence: int) -> Any:
     stored, _, outcome = read_own_json(text)
     if stored == sequence:
         return outcome
-    return _failed(refusal("the call was not run, because its caller has gone on")) if stored > sequence else None
+    return _OVERTAKEN if stored > sequence else None

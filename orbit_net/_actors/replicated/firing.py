@@ -156,10 +156,7 @@ class Firing:
         )
 
     def _writes(self, actor_class: ActorClass, row: str, before: Document, after: Document) -> dict[str, str | None]:
-        try:
-            return self._engine.documents.writes(row, before, after, actor_class.definition, self._group.table.get)
-        except Mismatch as error:
-            raise CommitFailed(str(error)) from None
+        return self._engine.documents.writes(row, before, after, actor_class.definition, self._group.table.get)
 
     async def _swap(self, row: str, text: str | None, writes: Mapping[str, str | None]) -> str | None:
         """Replace an actor's rows if its record has ``text``, and return the new text."""

@@ -17,6 +17,7 @@ from orbit_net._actors.classes.turn import Turn, tagged
 from orbit_net._actors.replicated.documents import NewerSchema
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.store import MAX_STATE
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.streams.chain import CurrentInvocation, calling, comes_back
 from orbit_net._transports.streams.failure import exception_for, failure_of, is_declared, refusal
@@ -179,6 +180,8 @@ class Step:
         writes: dict[str, str | None] = {}
         for row, (before, after, actor_class) in self._documents.items():
             writes.update(self._engine.documents.writes(row, before, after, actor_class.definition, self._read))
+            if (text := writes[row]) and 4 * len(text) > MAX_STATE and (size := len(text.encode())) > MAX_STATE:
+                raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
             self._engine.schemas.written.add(actor_class.name)
         return writes
 

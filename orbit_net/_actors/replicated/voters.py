@@ -73,6 +73,12 @@ class VoterCode:
                 found[voter] = Code(*code[actor_type][: len(Code._fields)])
         return found
 
+    def has_other_code(self, actor_type: str) -> bool:
+        """Return whether a voter has a version of a class that this node lacks."""
+        codes = self.of_type(actor_type)
+        own = codes.get(self._own) if actor_type in self._classes else None
+        return any(code != own for code in codes.values())
+
     def why_nowhere(self, lack: Lack, *, is_reminder: bool = False) -> str | None:
         """Return why no voter can run a call or a reminder, or None after asking one to become the leader."""
         codes = self.of_type(lack.actor_type)

@@ -1,5 +1,6 @@
 """Reminders of a Raft group that wait, and the calls beside them."""
 
+from contextlib import suppress
 from decimal import Decimal
 
 import anyio
@@ -155,3 +156,21 @@ async def test_reminder_that_raises_even_after_its_cancellation_stops_no_node(ac
     assert caplog.text.count("reminder 'plan' of Clumsy/ann failed, retrying") > 1
     assert await group.actor(Clumsy, "bob").deposit(Decimal(1)) == 1
     await group.aclose()  # in virtual time, since that waits for the shielded sleep
+
+
+async def test_reminder_of_an_actor_at_the_size_limit_runs(actor_cluster):
+    ann = (await actor_cluster(Emptier, group=True)).actor(Emptier, "ann")
+    size = 512 * 1_024
+    while True:
+        with suppress(InvocationFailed):
+            await ann.fill(size)
+            break
+        size -= 20
+    await anyio.sleep(5)
+    assert await ann.read() == Purse()
+
+
+class Emptier(Wallet):
+    async def fill(self, size: int) -> None:
+        self.state.notes = ["x" * size]
+        self.set_reminder("close", self.close, after=1)
