@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -24,20 +24,3 @@ class Report:
     participants: Mapping[AddressableReference, AddressableReference]
     updated_at: int
     homes: Mapping[AddressableReference, NodeId] = field(default_factory=dict)
-
-
-class ReportedParticipants(dict["AddressableReference", "AddressableReference"]):
-    """The mapping ``Report.participants``, which can also be indexed and compared as a tuple."""
-
-    __slots__ = ()
-
-    def __getitem__(self, key: Any) -> Any:
-        return tuple(self)[key] if isinstance(key, (int, slice)) else super().__getitem__(key)
-
-    def __eq__(self, other: object) -> bool:
-        return tuple(self) == other if isinstance(other, tuple) else super().__eq__(other)
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-    __hash__ = None

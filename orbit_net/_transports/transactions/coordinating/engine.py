@@ -48,7 +48,7 @@ from orbit_net._transports.transactions.core.transaction import Phase
 from orbit_net._transports.transactions.core_driver import CoreDriver
 from orbit_net._transports.transactions.phase_stats import emit_begin, emit_phase
 from orbit_net._transports.transactions.replicated.decisions import GroupDecisions
-from orbit_net._transports.transactions.report import Report, ReportedParticipants
+from orbit_net._transports.transactions.report import Report
 from orbit_net._transports.transactions.sending.grpc_transport import manual_state
 from orbit_net._transports.transactions.sending.manual import NOT_COORDINATED
 from orbit_net._transports.transactions.sending.route import Route
@@ -560,7 +560,7 @@ class CoordinatorEngine(Openable):
             return None
         age = anyio.current_time() - transaction.changed
         updated_at = max(transaction_id.created_at, int((time.time() - age) * 1_000))
-        return Report(transaction.state, ReportedParticipants(transaction.participants), updated_at, transaction.homes)
+        return Report(transaction.state, dict(transaction.participants), updated_at, transaction.homes)
 
     # --- executing the core's effects ------------------------------------------------------------
 
