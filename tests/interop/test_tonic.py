@@ -31,6 +31,7 @@ from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthS
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.server import Server, ServerSettings
 from orbit_net.transactions import GrpcTransactionMessageSender, Prepare, TransactionId, TransactionNode
+from support.group_actors import wallets
 from support.raftmembers import CONFIG, running, stand
 from support.settle import until
 from support.timeouts import HANG
@@ -234,6 +235,15 @@ async def test_type_tagged_actor_arguments_from_a_tonic_client_are_unwrapped():
         arguments = '[{"value": 5, "type_name": "dynamic"}]'
         events = await tonic("invoke", node.target, arguments=arguments, patience=HANG)
         assert events.one("answer")["body"] == {"value": "5"}
+
+
+async def test_tonic_client_calls_an_actor_of_a_raft_group_through_a_follower(tmp_path):
+    async with wallets(tmp_path, "ab") as nodes:
+        target, asked = nodes.peers[await nodes.follower()], {"type": "Wallet", "method": "deposit", "patience": HANG}
+        events = await tonic("invoke", target, arguments='[{"value": 5, "type_name": "dynamic"}]', count=5, **asked)
+        refused = (await tonic("invoke", target, arguments="[-100]", **asked)).one("answer")
+    assert sorted(int(json.loads(answer["body"]["value"])) for answer in events.named("answer")) == [5, 10, 15, 20, 25]
+    assert (refused["kind"], refused["body"]["description"]) == ("invocation_response_error", "not enough money")
 
 
 @pytest.mark.parametrize(
