@@ -211,6 +211,39 @@ class TestGroup:
             failure = await failure_of(await cluster.start(C, state_machine=Version("old", error=error)))
             assert f"at Raft entry {applied.index} on this node, but not on" in str(failure)
 
+    async def test_replay_that_a_snapshot_overtakes_shows_no_state_without_a_command_that_has_raised(self):
+        states = []
+
+        class Recording(Version):
+            def apply(self, index, command):
+                super().apply(index, command)
+                states.append(list(self.items))
+
+        config = replace(CONFIG, snapshot_threshold=10)
+        async with memory_cluster((), config=config, transport=QueryingTransport) as cluster:
+            leader = await start_group(cluster)
+            [late, _] = cluster.followers()
+            await refused(leader, "wrong PIN")
+            after = await leader.propose(UserCommand("after"))
+            await anyio.sleep(2)
+            await cluster.stop(late)
+            cluster.isolated = {late}
+            driver = (await cluster.start(late, state_machine=Recording()))._node.driver
+            driver._applier.pause()  # as slow as a replay that waits for the voters
+            cluster.isolated = set()
+            await eventually(lambda: driver.core.log.commit >= after.index)
+            cluster.isolated = {late}
+            for value in range(40):
+                await leader.propose(UserCommand(value))
+                await anyio.sleep(0.5)
+            cluster.isolated = set()
+            await eventually(lambda: driver.core.log.snapshot.index)
+            driver._applier.resume()
+            await eventually(lambda: 39 in cluster.machines[late].items)
+            history = ["wrong PIN", "after", *range(40)]
+            assert cluster.machines[late].items == history
+            assert states == [history[: len(state)] for state in states]
+
     async def test_node_that_has_stopped_at_a_command_applies_it_at_the_next_start(self):
         async with memory_cluster((), transport=QueryingTransport) as cluster:
             leader = await start_group(cluster)

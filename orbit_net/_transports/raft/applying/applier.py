@@ -288,15 +288,25 @@ class Applier:
             and entry.index <= self._raft_log.snapshot.index
             and self._history.is_binding(entry.index)
         ):
-            return self._leave_out(entry)
+            return self._skip_to_snapshot()
         return None
+
+    def _skip_to_snapshot(self) -> bool:
+        """Drop the entries before the leader's snapshot, and return that the current one is not finished.
+
+        A command may change the state before it raises. If only that one were left out, the next commands and reads
+        would see a state that never existed.
+        """
+        while self._queue and not isinstance(self._queue[0], Snapshot):
+            self._queue.popleft()
+        return False
 
     def _rewind(self, entry: Entry) -> bool:
         """Start to undo an entry that has succeeded against a binding exception, and return whether it is finished."""
         self._keyed = None
         snapshot = self._raft_log.snapshot
         if entry.index <= snapshot.index:  # the leader's, which has arrived during a command of several steps
-            return self._leave_out(entry)
+            return self._skip_to_snapshot()
         level = self._rewind_log.level(time.monotonic())
         text = "Raft entry %d has raised an exception before, but not in this replay: restoring the state without it"
         _log.log(level, text, entry.index)
