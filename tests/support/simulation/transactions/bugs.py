@@ -58,7 +58,7 @@ BUGS = {
         CoordinatorCore, "status", "PRESUMED_ABORTED", "TransactionState(StateKind.COMMITTED)"
     ),
     "a new log says that what it does not know is aborted": Bug(
-        CoordinatorCore, "lacks_run", "transaction_id.log_id != 0", "False", seed=4
+        CoordinatorCore, "lacks_run", "transaction_id.log_id != 0", "False", seed=55
     ),
     "a restarted coordinator forgets its decisions": Bug(
         CoordinatorCore, "recover", "for record in stored.decisions", "for record in ()", seed=4
