@@ -146,9 +146,10 @@ class Actor(Generic[State]):
         if at is not None:
             if after is not None or getattr(at, "tzinfo", None) is None:
                 raise ConfigurationError("'at' must be a datetime with a time zone, and excludes 'after'")
-            after = max(0.0, at.timestamp() - turn.owner.clock())
+            after = 0.0
         delay, period = _schedule(after, every)
-        turn.set_reminder(_name(name), _method_name(self, method), arguments, delay, period, is_relative=at is None)
+        timestamp = None if at is None else at.timestamp()
+        turn.set_reminder(_name(name), _method_name(self, method), arguments, delay, period, at=timestamp)
 
     def cancel_reminder(self, name: str) -> bool:
         """Cancel a reminder, and return whether it existed."""

@@ -230,15 +230,20 @@ class Turn(WaitChain):
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 
     def set_reminder(
-        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, is_relative: bool
+        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, at: float | None
     ) -> None:
-        """Add or replace a reminder. Without ``is_relative``, its first time was given as a date."""
+        """Add or replace a reminder. It first fires at the timestamp ``at``, or else in ``after`` seconds.
+
+        A past ``at`` is kept, since this clock may be ahead. With a period, the schedule starts now instead.
+        """
         self._require_state()
         given, tags = self._scheduled(method, arguments, is_saved=True)
         now = self.owner.clock()
-        due = min(ceil((now + after) * 1_000), _MAX_MILLISECONDS)
+        if at is not None and every is not None and at < now:
+            at = None
+        due = min(ceil((now + after if at is None else max(at, 1)) * 1_000), _MAX_MILLISECONDS)
         period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)
-        since = int(now * 1_000) if is_relative and period is not None else None
+        since = int(now * 1_000) if at is None and period is not None else None
         reminder = Reminder(method, read_json(given), due, period, since=since, tags=tags)
         self.document = self.document.with_reminder(name, reminder)
 

@@ -247,6 +247,37 @@ async def test_periodic_reminder_continues_after_the_clock_is_corrected(virtual_
         assert await rings_within(alarm, 15) == 3
 
 
+@pytest.mark.parametrize("every", [None, 60])
+async def test_reminder_with_a_date_is_not_delayed_by_a_clock_that_was_ahead(virtual_time, every):
+    offset = [10**9 - anyio.current_time() + 2 * DAY]
+
+    class Dated(Alarm):
+        async def book(self) -> None:
+            true_now = self.now() - timedelta(days=2)
+            self.set_reminder("ring", self._ring, true_now, 0, at=true_now + timedelta(seconds=60), every=every)
+            offset[0] -= 2 * DAY
+
+    async with nodes(Dated, store=ScriptedStore()) as both:
+        both.host._parts.durable().clock = lambda: offset[0] + anyio.current_time()
+        await both.host.actor(Dated).book()
+        await anyio.sleep(70)
+        assert await both.host.actor(Dated).rings()
+
+
+async def test_reminders_with_past_dates_fire_at_once_and_a_period_starts_then(actor_cluster):
+    class Overdue(Alarm):
+        async def book(self, year: int, every: float | None) -> None:
+            self.set_reminder("ring", self._ring, self.now(), 0, at=self.now().replace(year, 1, 1), every=every)
+
+    cluster = await actor_cluster(Overdue)
+    cases = {"a": (1900, None, [0]), "b": (2000, None, [0]), "c": (2000, 7, [0, 7])}
+    for key, (year, every, _) in cases.items():
+        await cluster.actor(Overdue, key).book(year, every)
+    await anyio.sleep(10)
+    for key, (_, _, rings) in cases.items():
+        assert await cluster.actor(Overdue, key).rings() == rings
+
+
 def test_clock_that_is_wrongly_set_back_does_not_make_a_reminder_fire_early():
     now, month = 10**12, 30 * DAY * 1_000
     reminder = Reminder("pay", [], now + month, month, since=now)
