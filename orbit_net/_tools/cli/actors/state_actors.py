@@ -64,6 +64,7 @@ from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._base.log.escape import printable
 from orbit_net._base.strict_json import read_json, unique_fields
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
+from orbit_net._tools.cli.actors.state_errors import NO_STATES
 from orbit_net._tools.cli.actors.state_omissions import lost_fields, values_at_risk
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text, readable
@@ -308,9 +309,7 @@ async def _service(target: str, connection: ConnectionOptions, actor: str = "") 
             yield StateServiceStub(channel, **connection.for_calls())
         except RpcError as error:
             if error.status is Status.UNIMPLEMENTED:
-                raise CommandError(
-                    f"{channel.target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states"
-                ) from error
+                raise CommandError(f"{channel.target} {NO_STATES}") from error
             if error.status is Status.NOT_FOUND and actor.partition("/")[2].removeprefix("-").isdecimal():
                 raise RpcError(error.status, f"{error.message}; for an integer key, add --key-type int") from error
             raise

@@ -35,6 +35,7 @@ from orbit_net._actors.classes.schema.file import Schemas, read_schemas, with_cu
 from orbit_net._actors.classes.schema.history import History
 from orbit_net._actors.classes.schema.schemas import interface_of, schema_of
 from orbit_net._base.log.escape import printable
+from orbit_net._tools.cli.actors.state_errors import NO_STATES
 from orbit_net._tools.cli.actors.state_survey import check_cluster
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
@@ -143,9 +144,7 @@ async def _check_cluster(
         raise CommandError(str(error), 2) from error
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(
-                f"{target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states", 2
-            ) from error
+            raise CommandError(f"{target} {NO_STATES}", 2) from error
         raise
 
 
@@ -239,9 +238,7 @@ def migrate(
         earlier = anyio.run(run)
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(
-                f"{target} is not an OrbitNode, or an EmbeddedNode of 0.14 with replicated states"
-            ) from error
+            raise CommandError(f"{target} {NO_STATES}") from error
         raise
     if json:
         print(json_format.dumps({"type": actor_type, **totals, "earlier_schemas": earlier}))
