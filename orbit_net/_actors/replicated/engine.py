@@ -54,6 +54,7 @@ _PAUSE: Final = 0.1
 """Seconds between two attempts to admit the classes."""
 _SWEEP_INTERVAL: Final = 3_600.0
 _SWEEP_ROWS: Final = 100
+"""Idle lanes that one entry removes. If one of them is in use again, all wait for the next sweep."""
 
 
 class Timing(NamedTuple):

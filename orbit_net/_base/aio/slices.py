@@ -17,6 +17,7 @@ T = TypeVar("T")
 _SLICE: Final = 0.005
 """Seconds of work between two checkpoints."""
 _BREAK: Final = 0.0005
+"""Seconds of a break. Any real sleep makes the loop wait in its selector, which releases the GIL."""
 
 
 async def for_each(items: Iterable[T], handle: Callable[[T], object]) -> None:
