@@ -2,86 +2,61 @@
 
 import json
 import sys
+from dataclasses import dataclass
 
 import anyio
 
-from orbit_net.errors import TransactionAborted, TransactionRefused
-from orbit_net.model import AddressableReference
+from orbit_net.actors import Actor, transactional
+from orbit_net.errors import InvocationFailed
 from orbit_net.node import EmbeddedNode
-from orbit_net.proto.orbit.shared import InvocationRequestProto
-from orbit_net.transactions import TransactionOperation
 
 INITIAL = 10_000
 """The opening balance of each account. The load cannot use it up."""
 
 
-class Account:
-    """A balance."""
+@dataclass
+class Funds:
+    """The state of an account."""
 
-    def initial(self, actor: AddressableReference) -> int:
-        """Return the opening balance."""
-        return INITIAL
-
-    def apply(self, state: int, operation: TransactionOperation) -> int:
-        """Return the balance after a change."""
-        balance = state + int(operation.operation_data)
-        if balance < 0:
-            raise TransactionRefused("insufficient funds")
-        return balance
+    balance: int = INITIAL
 
 
-class Payment:
+class Account(Actor[Funds]):
+    """A customer's account."""
+
+    async def deposit(self, amount: int) -> None:
+        """Add an amount."""
+        self.state.balance += amount
+
+    @transactional
+    async def pay(self, payment: str, payee: str, amount: int) -> None:
+        """Move an amount to another account, and count that in the receipt with the ID ``payment``."""
+        if amount > self.state.balance:
+            raise InvocationFailed("insufficient funds")
+        self.state.balance -= amount
+        await self.actor(Account, payee).deposit(amount)
+        await self.actor(Receipt, payment).count()
+
+
+@dataclass
+class Applied:
+    """The state of a receipt."""
+
+    times: int = 0
+
+
+class Receipt(Actor[Applied]):
     """How often a payment was applied, for the audit. It does not prevent a repetition: the idempotency key does."""
 
-    def initial(self, actor: AddressableReference) -> int:
-        """Return the count of a payment that was never applied."""
-        return 0
-
-    def apply(self, state: int, operation: TransactionOperation) -> int:
+    async def count(self) -> None:
         """Count the payment once more."""
-        return state + 1
-
-
-class Bank:
-    """A node whose participants have no ``hosts``, so that Raft replicates them, and the methods for its clients."""
-
-    def __init__(self, name: str, peers: dict[str, str]) -> None:
-        self.node = EmbeddedNode(
-            name, peers, data=name, participants={"Account": Account(), "Payment": Payment()}, invoke=self._invoke
-        )
-
-    async def _invoke(self, request: InvocationRequestProto) -> str:
-        arguments = json.loads(request.arguments)
-        if request.method == "pay":
-            return json.dumps(await self._pay(*arguments))
-        return json.dumps(await self._read(*arguments))
-
-    async def _pay(self, payment: str, payer: str, payee: str, amount: int) -> str | None:
-        """Move an amount, once for each ID ``payment``. Return the reason if it is rejected."""
-        operations = [
-            (AddressableReference.of("Account", payer), "change", -amount),
-            (AddressableReference.of("Account", payee), "change", amount),
-            (AddressableReference.of("Payment", payment), "count", None),
-        ]
-        try:
-            await self.node.transactions.coordinator.transact(operations, idempotency_key=payment)
-        except TransactionAborted as error:
-            if error.refusal is None:
-                raise
-            return error.refusal
-        return None
-
-    async def _read(self, actor_type: str, keys: list[str]) -> dict[str, int]:
-        """Return the states of actors, from this node's replica."""
-        actors = {key: AddressableReference.of(actor_type, key) for key in keys}
-        states = await self.node.transactions.coordinator.snapshot(actors.values())
-        return {key: states[actor] for key, actor in actors.items()}
+        self.state.times += 1
 
 
 async def main(name: str) -> None:
     """Run a node until SIGTERM."""
     peers = json.loads(await anyio.Path("peers.json").read_text("utf-8"))
-    async with Bank(name, peers).node as node:
+    async with EmbeddedNode(name, peers, data=name, actors=[Account, Receipt]) as node:
         await node.run()
 
 

@@ -26,7 +26,7 @@ every node is restarted. No payment may fail, be lost or be applied twice. The
 demo takes under a minute, uses only loopback, and removes its files."""
 _SUMMARY = """
 Finished in {seconds:.0f} s. The nodes' program is scripts/demonstration/bank.py.
-The README has a shorter one, and docs/transports/embedded-node.md a web shop."""
+The README has a shorter one, and docs/actors/web-shop.md a web shop."""
 
 
 def main() -> int:
@@ -82,8 +82,8 @@ async def _start(nodes: Nodes, reporter: Reporter, folder: Path) -> None:
     """Start all nodes, and wait for a leader."""
     await reporter.start_step(
         "Start three nodes",
-        "Each is a process with an EmbeddedNode: a and c run on asyncio, b on trio. Raft replicates their accounts. "
-        f"Their files and logs are in {folder}. The command for node a:",
+        "Each is a process with an EmbeddedNode: a and c run on asyncio, b on trio. The accounts are actors, which "
+        f"Raft replicates. The nodes' files and logs are in {folder}. The command for node a:",
         "python bank.py a asyncio",
     )
     started = anyio.current_time()
@@ -92,4 +92,5 @@ async def _start(nodes: Nodes, reporter: Reporter, folder: Path) -> None:
     for name in LOOPS:
         await nodes.wait_ready(name)
     leader = await nodes.leader()
-    reporter.result(f"all nodes are ready after {anyio.current_time() - started:.1f} s; the Raft leader is {leader}")
+    seconds = anyio.current_time() - started
+    reporter.result(f"all nodes pass their health check after {seconds:.1f} s; the Raft leader is {leader}")

@@ -13,7 +13,7 @@ from .bank import INITIAL
 from .checks import check
 from .nodes import LOOPS, Nodes
 from .reporter import Reporter
-from .workload import ACCOUNTS, CLIENTS, Payment, Workload, read, send
+from .workload import ACCOUNTS, CLIENTS, Payment, Workload, balances, rejection_of, send
 
 _PROGRESS: Final = 300
 """Payments that must be acknowledged in each state of the group."""
@@ -49,12 +49,11 @@ class Scenario:
         payment = Payment("first", "ann", "ben", 30)
         for target in self._nodes.targets.values():
             async with connect(target) as bank:
-                rejection = await send(bank, payment)
-            check(rejection is None, f"the payment was rejected: {rejection}")
+                await send(bank, payment)
         self._workload.acknowledged.append(payment)
         async with connect(self._nodes.targets["a"]) as bank:
-            rejection = await send(bank, Payment("overdraft", "ann", "ben", INITIAL))
-            found = await read(bank, "Account", ["ann", "ben"])
+            rejection = await rejection_of(bank, Payment("overdraft", "ann", "ben", INITIAL))
+            found = await balances(bank)
         check(rejection == "insufficient funds", f"expected insufficient funds, got {rejection or 'success'}")
         expected = {"ann": INITIAL - 30, "ben": INITIAL + 30}
         check(found == expected, f"expected the balances {expected}, got {found}")
@@ -63,8 +62,8 @@ class Scenario:
     async def _start_load(self) -> None:
         await self._reporter.start_step(
             "Start the load",
-            f"{CLIENTS} clients send payments between {len(ACCOUNTS)} accounts until the demo ends. Each payment has "
-            "an idempotency key, so a client resends it if the connection breaks. It also sends one in ten twice.",
+            f"{CLIENTS} clients send payments between {len(ACCOUNTS)} accounts until the demo ends. They share one "
+            "invocation stream to each node, and repeat a call if its stream breaks. They also send one in ten twice.",
         )
         await self._workload.wait_for_progress(_PROGRESS)
         self._reporter.result(f"acknowledged payments: {len(self._workload.acknowledged):,}")

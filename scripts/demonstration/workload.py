@@ -9,9 +9,9 @@ from uuid import uuid4
 import anyio
 
 from orbit_net.actors import ClusterClient
-from orbit_net.errors import OrbitError
+from orbit_net.errors import InvocationFailed, OrbitError
 
-from .bank import INITIAL
+from .bank import INITIAL, Account, Receipt
 from .checks import TIMEOUT, DemoError, check, waiting_for
 
 CLIENTS: Final = 30
@@ -20,8 +20,6 @@ _PAUSE: Final = 0.2
 """Mean seconds between a response and the client's next payment."""
 _REPEATED: Final = 0.1
 """The share of payments that are sent again after their response."""
-_BATCH: Final = 500
-"""Actors in one read, below a transaction's limit."""
 
 
 class Payment(NamedTuple):
@@ -33,20 +31,24 @@ class Payment(NamedTuple):
     amount: int
 
 
-async def send(bank: ClusterClient, payment: Payment) -> str | None:
-    """Send a payment, and again if its connection breaks. Return the reason if it is rejected."""
-    teller = bank.ref("Teller", payment.id, timeout=TIMEOUT, idempotent=["pay"])
-    rejection: str | None = await teller.invoke("pay", *payment)
-    return rejection
+async def send(bank: ClusterClient, payment: Payment) -> None:
+    """Send a payment. The client repeats it through a lost connection or leader."""
+    payer = bank.actor(Account, payment.payer, timeout=TIMEOUT, idempotency_key=payment.id)
+    await payer.pay(payment.id, payment.payee, payment.amount)
 
 
-async def read(bank: ClusterClient, actor_type: str, keys: list[str]) -> dict[str, int]:
-    """Return the states of actors by their keys."""
-    auditor = bank.ref("Auditor", "1", timeout=TIMEOUT)
-    states: dict[str, int] = {}
-    for first in range(0, len(keys), _BATCH):
-        states |= await auditor.invoke("read", actor_type, keys[first : first + _BATCH])
-    return states
+async def rejection_of(bank: ClusterClient, payment: Payment) -> str | None:
+    """Send a payment, and return the reason if it is rejected."""
+    try:
+        await send(bank, payment)
+    except InvocationFailed as error:
+        return error.reason
+    return None
+
+
+async def balances(bank: ClusterClient) -> dict[str, int]:
+    """Return the balance of each account that has changed, from the replica of the client's node."""
+    return {key: funds.balance async for key, funds in bank.scan(Account)}
 
 
 class Workload:
@@ -80,16 +82,16 @@ class Workload:
 
     async def audit(self, name: str, bank: ClusterClient) -> None:
         """Raise :class:`DemoError` unless the node ``name`` has each acknowledged payment once, and no other."""
-        counts = await read(bank, "Payment", [payment.id for payment in self.acknowledged])
-        lost = sum(count == 0 for count in counts.values())
+        counts = {key: applied.times async for key, applied in bank.scan(Receipt)}
+        lost = sum(payment.id not in counts for payment in self.acknowledged)
         doubled = sum(count > 1 for count in counts.values())
         check(lost == doubled == 0, f"node {name} has lost {lost} payments, and applied {doubled} more than once")
         expected = dict.fromkeys(ACCOUNTS, INITIAL)
         for payment in self.acknowledged:
             expected[payment.payer] -= payment.amount
             expected[payment.payee] += payment.amount
-        balances = await read(bank, "Account", list(ACCOUNTS))
-        check(balances == expected, f"expected the balances {expected} on node {name}, got {balances}")
+        found = await balances(bank)
+        check(found == expected, f"expected the balances {expected} on node {name}, got {found}")
 
     async def _run_client(self) -> None:
         while not self._stopped.is_set():
@@ -106,8 +108,7 @@ class Workload:
     async def _pay(self, payment: Payment) -> None:
         started = anyio.current_time()
         try:
-            rejection = await send(self._bank, payment)
+            await send(self._bank, payment)
         except OrbitError as error:
             raise DemoError(f"a payment failed: {error}") from error
-        check(rejection is None, f"a payment was rejected: {rejection}")
         self.max_latency = max(self.max_latency, anyio.current_time() - started)

@@ -18,19 +18,19 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("old", "new", "expected", "logged"),
+    ("file", "old", "new", "expected", "logged"),
     [
-        ("data=name", "data=name, voters=['nowhere']", "exited during startup", "nowhere"),
-        (", idempotency_key=payment", "", "'ann': 9910", ""),
-        pytest.param("state + 1", "state + 2", "more than once", "", marks=pytest.mark.release),
+        ("bank.py", "data=name", "data=name, voters=['nowhere']", "exited during startup", "nowhere"),
+        ("workload.py", ", idempotency_key=payment.id", "", "'ann': 9910", ""),
+        pytest.param("bank.py", "times += 1", "times += 2", "more than once", "", marks=pytest.mark.release),
     ],
     ids=["a node that does not start", "no idempotency key", "a payment that counts twice"],
 )
-def test_failed_demo_exits_with_the_cause_and_the_log_location(old, new, expected, logged, tmp_path):
+def test_failed_demo_exits_with_the_cause_and_the_log_location(file, old, new, expected, logged, tmp_path):
     for package in ("demonstration", "clusters"):
         shutil.copytree(ROOT / "scripts" / package, tmp_path / package)
-    bank = tmp_path / "demonstration" / "bank.py"
-    bank.write_text(bank.read_text("utf-8").replace(old, new), "utf-8")
+    changed = tmp_path / "demonstration" / file
+    changed.write_text(changed.read_text("utf-8").replace(old, new), "utf-8")
     command = [sys.executable, shutil.copy(ROOT / "scripts" / "demo.py", tmp_path)]
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(tmp_path)}
     found = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=2 * HANG, check=False)
