@@ -25,6 +25,8 @@ class Account:
 
     def apply(self, state: dict[str, int], operation: TransactionOperation) -> dict[str, int]:
         """Return the state after an operation, or raise to abort the transaction."""
+        if operation.operation_type not in ("credit", "debit"):
+            raise TransactionRefused(f"unknown operation {operation.operation_type}")
         amount = operation.operation_data["amount"]
         balance = state["balance"] + (amount if operation.operation_type == "credit" else -amount)
         if balance < 0:

@@ -38,7 +38,7 @@ async def the_node():
             return 0
 
         def apply(self, state, operation):
-            return state + 1
+            return state + {"count": 1}[operation.operation_type]
 
     async def invoke(request) -> str:
         return request.arguments

@@ -15,6 +15,8 @@ from orbit_net.transactions import PostgresParticipant, TransactionOperation
 
 def change(cursor: Any, operation: TransactionOperation) -> None:
     """Change a customer's balance, or vote no."""
+    if operation.operation_type != "change":
+        raise TransactionRefused(f"unknown operation {operation.operation_type}")
     key, amount = str(operation.target_actor.key), operation.operation_data["change"]
     cursor.execute("UPDATE accounts SET amount = amount + %s WHERE key = %s RETURNING amount", [amount, key])
     row = cursor.fetchone()

@@ -85,6 +85,8 @@ def reserve(database: sqlite3.Connection, name: str, operations: Sequence[Transa
     """Reserve all changes or none."""
     if state_of(database, name) is not None:
         return TransactionVote.yes()  # a duplicate
+    if unknown := [each.operation_type for each in operations if each.operation_type != "change"]:
+        return TransactionVote.no(f"unknown operation {unknown[0]}")
     for operation in operations:
         key, change = operation.operation_data["key"], operation.operation_data["change"]
         available = database.execute(AVAILABLE, {"key": key}).fetchone()

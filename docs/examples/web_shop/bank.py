@@ -12,6 +12,8 @@ from orbit_net.transactions import PostgresParticipant, TransactionOperation
 
 def pay(cursor: Any, operation: TransactionOperation) -> None:
     """Charge an account for an order, unless that has been done."""
+    if operation.operation_type != "pay":
+        raise TransactionRefused(f"unknown operation {operation.operation_type}")
     customer, data = str(operation.target_actor.key), operation.operation_data
     payment = [data["order"], customer, data["amount"]]
     cursor.execute("SELECT FROM payments WHERE id = %s AND customer = %s AND amount = %s", payment)
