@@ -1,136 +1,115 @@
 """The four transports of Orbit-RS and the connection pool: ``python transports.py asyncio`` or ``trio``.
 
-Two nodes run in this process, and talk over loopback.
+Three nodes run in this process, and talk over loopback.
 """
 
+import socket
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import dataclass
 from tempfile import TemporaryDirectory
 
 import anyio
 
-from orbit_net.actors import OrbitConnectionService
+from orbit_net.actors import Actor, connect, transactional
 from orbit_net.client import ConnectionPool, TransportConfig
-from orbit_net.directory import StaticNodeResolver
-from orbit_net.health import OrbitHealthService
-from orbit_net.model import (
-    AddressableReference,
-    AddressableReferenceConverter,
-    NodeCapabilities,
-    NodeId,
-    NodeInfo,
-    StringKey,
-)
-from orbit_net.proto.orbit.shared import HealthCheckRequest, InvocationRequestProto, MessageContentProto, MessageProto
-from orbit_net.proto.orbit.shared.services import ConnectionServiceStub, HealthServiceStub
-from orbit_net.raft import (
-    DurableStorage,
-    GrpcRaftTransport,
-    KeyValueStore,
-    RaftConfig,
-    RaftConsensus,
-    RaftService,
-    ReplicatedKeyValue,
-)
-from orbit_net.server import Server
-from orbit_net.transactions import (
-    Abort,
-    Commit,
-    GrpcTransactionMessageSender,
-    Prepare,
-    TransactionId,
-    TransactionNode,
-    TransactionOperation,
-    Vote,
-    VoteKind,
-)
+from orbit_net.errors import InvocationFailed, TransactionRefused
+from orbit_net.model import AddressableReference
+from orbit_net.node import EmbeddedNode
+from orbit_net.proto.orbit.shared import HealthCheckRequest
+from orbit_net.proto.orbit.shared.services import HealthServiceStub
+from orbit_net.transactions import TransactionOperation
 
-NODES = [NodeId("a"), NodeId("b")]
-RAFT = RaftConfig(election_timeout=(1.0, 2.0))
-ANN = AddressableReference("Account", StringKey("ann"))
+HOSTS = {"Warehouse": "b", "Shop": "c"}
+"""The node of each participant."""
 
 
-class Account:
-    """A participant of two-phase commit."""
+@dataclass
+class Purse:
+    """The state of a wallet."""
+
+    balance: int = 100
+
+
+class Wallet(Actor[Purse]):
+    """An actor, which Raft replicates on all nodes."""
+
+    async def deposit(self, amount: int) -> int:
+        """Add an amount, and return the balance."""
+        self.state.balance += amount
+        return self.state.balance
+
+    @transactional
+    async def pay(self, to: str, amount: int) -> int:
+        """Change both wallets or neither, and return this one's balance."""
+        if amount > self.state.balance:
+            raise InvocationFailed("not enough money")
+        self.state.balance -= amount
+        await self.actor(Wallet, to).deposit(amount)
+        return self.state.balance
+
+
+class Stock:
+    """A participant of two-phase commit. It stands in for data outside the Raft group, such as a database."""
 
     def initial(self, actor: AddressableReference) -> int:
-        """Return the balance of a new account."""
-        return 100
+        """Return the count of a new item."""
+        return 10
 
     def apply(self, state: int, operation: TransactionOperation) -> int:
-        """Return the balance after a debit."""
-        return state - int(operation.operation_data)
+        """Return the count after a change, or raise to vote no."""
+        if operation.operation_type != "change":
+            raise TransactionRefused(f"unknown operation {operation.operation_type}")
+        count = state + int(operation.operation_data)
+        if count < 0:
+            raise TransactionRefused("out of stock")
+        return count
 
 
-async def echo(request: InvocationRequestProto) -> str:
-    """Answer an invocation on the stream with its own arguments."""
-    return request.arguments
+def free_addresses(names: str) -> dict[str, str]:
+    """Return a free address for each node."""
+    with ExitStack() as stack:
+        probes = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in names}
+        return {name: f"127.0.0.1:{probe.getsockname()[1]}" for name, probe in probes.items()}
 
 
 async def main() -> None:
     """Start the nodes, and use each transport once."""
-    resolver = StaticNodeResolver([])
-    addresses: dict[NodeId, str] = {}
-    banks: dict[NodeId, TransactionNode] = {}
-    rafts: dict[NodeId, RaftConsensus] = {}
+    peers = free_addresses("abc")
+    nodes: dict[str, EmbeddedNode] = {}
     async with AsyncExitStack() as stack:
         folder = stack.enter_context(TemporaryDirectory())  # in production, the logs must outlive the process
         # Each node serves all four transports on one port.
-        for node in NODES:
-            storage = DurableStorage(f"{folder}/{node.key}")
-            raft = RaftConsensus(node, NODES, RAFT, state_machine=KeyValueStore(), storage=storage)
-            rafts[node] = await stack.enter_async_context(raft)
-            bank = banks[node] = TransactionNode(node, resolver, directory=f"{folder}/{node.key}-transactions")
-            bank.register("Account", Account())
-            await stack.enter_async_context(bank)
-            streams, health = OrbitConnectionService(node, echo), OrbitHealthService()
-            server = await stack.enter_async_context(Server([streams, health, bank.service, RaftService(rafts[node])]))
-            [addresses[node]] = await server.listen("127.0.0.1:0")
-            host, _, port = addresses[node].rpartition(":")
-            resolver.add(NodeInfo(node, host, int(port), NodeCapabilities(("Account",))))
+        for name in peers:
+            stocks = {kind: Stock() for kind, host in HOSTS.items() if host == name}
+            node = EmbeddedNode(name, peers, data=f"{folder}/{name}", actors=[Wallet], participants=stocks, hosts=HOSTS)
+            nodes[name] = await stack.enter_async_context(node)
+        for node in nodes.values():
+            await node.wait_ready()
 
-        pool = await stack.enter_async_context(ConnectionPool(TransportConfig()))
-        connection = await pool.get_connection(addresses[NODES[1]])
+        # Health: the checks of one node share a pooled connection.
+        async with ConnectionPool(TransportConfig()) as pool:
+            for service in ("orbit", "readiness"):
+                health = HealthServiceStub(await pool.get_connection(peers["a"]))
+                checked = await health.check(HealthCheckRequest(service=service))
+                print("health:", service, checked.status.name)
+            stats = await pool.get_stats()
+            print("pool:", stats.total_requests, "requests on", stats.total_connections, "connection")
 
-        # Streaming: actor invocations and their responses share one bidirectional stream.
-        reference = AddressableReferenceConverter.to_proto(ANN)
-        request = InvocationRequestProto(reference=reference, method="echo", arguments='["hello"]')
-        message = MessageProto(message_id=1, content=MessageContentProto(invocation_request=request))
-        replies = [reply.content async for reply in ConnectionServiceStub(connection).open_stream([message])]
-        results = [reply.invocation_response for reply in replies if reply and reply.invocation_response]
-        if len(results) != 1:
-            raise RuntimeError(f"expected one result, got {replies}")
-        print("streaming:", results[0].value)
+        # Streaming: a client's invocations and their responses share one bidirectional stream to each node.
+        async with connect(list(peers.values())) as cluster:
+            print("streaming: ann pays 30, and has", await cluster.actor(Wallet, "ann").pay("bob", 30))
 
-        # Health: this call reuses the pooled connection.
-        checked = await HealthServiceStub(connection).check(HealthCheckRequest(service="orbit"))
-        print("health:", checked.status.name)
-        stats = await pool.get_stats()
-        print("pool:", stats.total_requests, "requests on", stats.total_connections, "connection")
+        # Raft: each node has its own copy of the wallets.
+        for name, node in nodes.items():
+            print("raft:", name, "has", {key: purse.balance async for key, purse in node.scan(Wallet)})
 
-        # Transactions: the sender finds the account's node, and retries after a network error.
-        sender: GrpcTransactionMessageSender = banks[NODES[0]].sender
-        transaction = TransactionId.new(NODES[0])
-        debit = TransactionOperation("op-1", ANN, "debit", 30)
-        decision: Commit | Abort = Abort(transaction, "the account did not vote yes")
-        try:
-            vote = await sender.send_message(ANN, Prepare(transaction, (debit,)))
-            print("transaction: Prepare ->", type(vote).__name__)
-            if isinstance(vote, Vote) and vote.vote.kind is VoteKind.YES:
-                decision = Commit(transaction)
-        finally:  # the account stays locked until it gets the decision
-            response = await sender.send_message(ANN, decision)
-        print("transaction:", type(decision).__name__, "->", type(response).__name__)
-
-        # Raft: the nodes elect a leader, which replicates a command.
-        watchers = await stack.enter_async_context(anyio.create_task_group())
-        stack.callback(watchers.cancel_scope.cancel)
-        for node, raft in rafts.items():
-            await raft.start(GrpcRaftTransport(node, addresses))
-            watchers.start_soon(raft.wait_stopped)  # raises if Raft fails
-        leader = await rafts[NODES[0]].wait_leader()
-        await ReplicatedKeyValue(rafts[leader]).put("greeting", "hello")
-        print("raft: committed on", len(rafts), "nodes")
+        # Transactions: node a sends Prepare and Commit to the participants on b and c.
+        warehouse, shop = AddressableReference.of("Warehouse", "lamp"), AddressableReference.of("Shop", "lamp")
+        coordinator = nodes["a"].transactions.coordinator
+        await coordinator.transact([(warehouse, "change", -3), (shop, "change", 3)])
+        lamps = await coordinator.snapshot([warehouse, shop])
+        print("transaction: the warehouse has", lamps[warehouse], "lamps, and the shop", lamps[shop])
 
 
 if __name__ == "__main__":
