@@ -17,13 +17,14 @@ pytestmark = pytest.mark.once
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"^```(?:py|python)\n(?:# (\S+\.py)\n)?(.*?)^```", re.DOTALL | re.MULTILINE)
 OPENINGS = ["streams", "health", "transactions", "raft"]
-WHOLE_PAGES = ["tour", "embedded-node", "parts", "own-database", "web-frameworks"]
+WHOLE_PAGES = ["tour", "embedded-node", "parts", "own-database", "web-frameworks", "actors", "web-shop"]
+ELSEWHERE = {"README": "README.md", "actors": "docs/actors/index.md", "web-shop": "docs/actors/web-shop.md"}
 NEED_MODELS = {"django_change.py", "orm.py"}
 """They import the reader's own modules."""
 
 
 def text_of(page):
-    return (ROOT / ("README.md" if page == "README" else f"docs/transports/{page}.md")).read_text("utf-8")
+    return (ROOT / ELSEWHERE.get(page, f"docs/transports/{page}.md")).read_text("utf-8")
 
 
 def files_of(page):
@@ -41,8 +42,10 @@ def imported(code):
     ("page", "file", "limit"),
     [
         ("tour", "node.py", 10),
-        ("README", "transfer.py", 4),
-        ("README", "accounts.py", 3),
+        ("tour", "transfer.py", 4),
+        ("README", "node.py", 1),
+        ("actors", "node.py", 1),
+        ("embedded-node", "first.py", 1),
         ("own-database", "bank.py", 4),
         ("web-frameworks", "bank.py", 4),
         *((page, "first.py", 4) for page in OPENINGS),
@@ -61,14 +64,12 @@ def test_first_examples_pass_pyright(tmp_path):
     pages = ["README", "pool", *OPENINGS, *WHOLE_PAGES]
     for page in pages:
         files = files_of(page)
-        if page == "parts":
-            files["node.py"] = files_of("tour")["node.py"]
+        if page in ("tour", "embedded-node"):
+            files["wallet.py"] = files_of("actors")["wallet.py"]
         (tmp_path / page).mkdir()
         for name in files.keys() - NEED_MODELS:
             (tmp_path / page / name).write_text(files[name], "utf-8")
-        for name, proto in re.findall(
-            r"```proto\n// \S*?(\w+\.proto)\n(.*?)```", text_of(page.replace("parts", "tour")), re.DOTALL
-        ):
+        for name, proto in re.findall(r"```proto\n// \S*?(\w+\.proto)\n(.*?)```", text_of(page), re.DOTALL):
             (tmp_path / page / name).write_text(proto, "utf-8")
             assert main(["gen", f"--proto-path={tmp_path / page}", f"--out={tmp_path / page / 'generated'}", name]) == 0
     settings = {"executionEnvironments": [{"root": page, "extraPaths": [str(ROOT)]} for page in pages]}

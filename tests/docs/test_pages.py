@@ -131,6 +131,16 @@ def test_manual_stays_short_and_its_sidebar_has_at_most_eight_groups():
     assert 0 < (DOCS / "index.md").read_text("utf-8").count("\n:caption: ") <= 8
 
 
+def test_every_page_is_in_one_table_of_contents():
+    listed = [
+        (page.parent / f"{entry.rpartition('<')[2].removesuffix('>')}.md").resolve()
+        for page in PAGES
+        for tree in re.findall(r"^```\{toctree\}\n(.*?)^```", page.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+        for entry in re.findall(r"^[^:\n].*", tree, re.MULTILINE)
+    ]
+    assert [page for page in PAGES if listed.count(page.resolve()) != 1] == [DOCS / "index.md"]
+
+
 def test_programs_import_no_private_module():
     private = re.compile(r"^ *(?:from|import) orbit_net[\w.]*\._", re.MULTILINE)
     assert [path.name for path in [*PAGES, *DOCS.rglob("*.py")] if private.search(path.read_text("utf-8"))] == []

@@ -1,4 +1,4 @@
-"""The programs of the manual's page on a group's actors, as printed, in processes of their own."""
+"""The programs of the manual's pages on actors, as printed, in processes of their own."""
 
 import json
 import os
@@ -23,8 +23,8 @@ from support.web_shops import DOCS, load, start, wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("nodes are stopped by signals")]
 
 
-def write_files(folder, replacements):
-    text = (DOCS / "transports" / "group-actors.md").read_text("utf-8")
+def write_files(folder, page, replacements):
+    text = (DOCS / "actors" / page).read_text("utf-8")
     for old, new in replacements.items():
         assert old in text
         text = text.replace(old, new)
@@ -33,7 +33,7 @@ def write_files(folder, replacements):
 
 
 def test_order_of_the_first_program_is_paid_once(tmp_path):
-    write_files(tmp_path, {str(50051 + n): str(port) for n, port in enumerate(free_ports(3))})
+    write_files(tmp_path, "index.md", {str(50051 + n): str(port) for n, port in enumerate(free_ports(3))})
     with ExitStack() as stack:
         for name in "abc":
             start(stack, "node.py", name, cwd=tmp_path)
@@ -66,7 +66,7 @@ class Shop:
             "= 500": "= 1_000_000",
             "Decimal(100)": "Decimal(10**9)",
         }
-        write_files(folder, edits)
+        write_files(folder, "web-shop.md", edits)
         mail = stack.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Mailbox))
         mail.daemon_threads, mail.orders = True, set()
         threading.Thread(target=mail.serve_forever, daemon=True).start()

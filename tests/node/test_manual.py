@@ -1,4 +1,4 @@
-"""The ticket shop of docs/transports/embedded-node.md, as printed, under uvicorn and through that page's procedures."""
+"""The web server of docs/transports/embedded-node.md, as printed, under uvicorn and through the runbook's procedures."""
 
 import json
 import os
@@ -9,7 +9,6 @@ import subprocess
 import sys
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, HTTPException
-from itertools import count
 from pathlib import Path
 from uuid import uuid4
 
@@ -18,11 +17,13 @@ import pytest
 from support.embedded_nodes import peers_named
 from support.etcd_server import free_ports
 from support.timeouts import HANG
-from support.web_shops import NODE_FILES, NODE_PAGE, load, start, wait_until
+from support.web_shops import DOCS, NODE_FILES, NODE_PAGE, load, start, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.once, pytest.mark.posix("nodes are stopped by signals")]
 
 SECRET = "sixteen bytes or more"
+REFUSED = 409, {"detail": "the payment was refused"}
+WALLET = re.search(r"```py\n# wallet.py\n(.*?)```", (DOCS / "actors" / "index.md").read_text("utf-8"), re.DOTALL)[1]
 
 
 def edited(*replacements):
@@ -37,12 +38,13 @@ def edited(*replacements):
 class Shop:
     """The page's processes in ``folder``."""
 
-    def __init__(self, stack, folder, program):
+    def __init__(self, stack, folder, program, wallet=WALLET):
         pytest.importorskip("fastapi")
         self.stack, self.folder, self.processes = stack, folder, {}
         self.addresses, self.ports = peers_named(*"abcd"), dict(zip("abcd", free_ports(4), strict=True))
         self._output = stack.enter_context((folder / "output").open("w"))
         (folder / "app.py").write_text(program, "utf-8")
+        (folder / "wallet.py").write_text(wallet, "utf-8")
 
     @property
     def output(self):
@@ -79,26 +81,20 @@ class Shop:
     def wait_ready(self, names):
         wait_until(lambda: all(self.request(name, "GET", "/ready")[0] == 200 for name in names))
 
-    def set_price(self, price, names):
-        """Set the price, and wait until the nodes have it. The program needs SHOW_PRICE."""
-        self.operate("kv put", names[0], "settings/price", str(price))
-        wait_until(lambda: all(self.request(name, "GET", "/price") == (200, price) for name in names))
+    def set_banner(self, text, names):
+        """Set the banner, and wait until the nodes have it."""
+        self.operate("kv put", names[0], "settings/banner", json.dumps(text))
+        wait_until(lambda: all(self.request(name, "GET", "/banner") == (200, text) for name in names))
 
-    def buy(self, name, customer, seat, key=None):
+    def pay(self, name, payer, amount, key=None):
         headers = {"Idempotency-Key": str(key or uuid4())}
-        return self.request(name, "POST", f"/customers/{customer}/seats/{seat}", headers)
+        return self.request(name, "POST", f"/wallets/{payer}/payments?to=shop&amount={amount}", headers)
 
-    def balance(self, name, customer):
-        return self.request(name, "GET", f"/customers/{customer}/balance")[1]
-
-
-SHOW_PRICE = (
-    '@app.get("/ready")',
-    '@app.get("/price")\nasync def price():\n    return settings.get("settings/price")\n\n\n@app.get("/ready")',
-)
+    def balance(self, name, owner):
+        return int(json.loads(self.operate("state show", name, f"Wallet/{owner}", "--json"))["state"]["balance"])
 
 
-def test_commands_of_the_page_charge_one_order_once(tmp_path):
+def test_commands_of_the_page_make_one_payment_once(tmp_path):
     pytest.importorskip("fastapi")
     if shutil.which("curl") is None:
         pytest.skip("needs curl")
@@ -106,6 +102,7 @@ def test_commands_of_the_page_charge_one_order_once(tmp_path):
     ports = dict(zip(("50051", "50052", "50053", "8001", "8002", "8003"), free_ports(6), strict=True))
     script = re.sub("|".join(ports), lambda found: str(ports[found[0]]), script)
     (tmp_path / "app.py").write_text(NODE_FILES["app.py"], "utf-8")
+    (tmp_path / "wallet.py").write_text(WALLET, "utf-8")
     variables = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     variables["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{variables['PATH']}"
     variables["UVICORN_ACCESS_LOG"] = "false"
@@ -118,77 +115,74 @@ def test_commands_of_the_page_charge_one_order_once(tmp_path):
                 with suppress(ProcessLookupError):
                     os.killpg(shell.pid, signal.SIGKILL)
     printed = (tmp_path / "output").read_text("utf-8")
-    assert printed.count('{"customer":"ann","seat":7,"price":30}') == 2
-    assert printed.endswith("}70")
+    assert printed.endswith('{"balance":"70"}{"balance":"70"}"No fees today"')
 
 
-def test_shop_charges_once_follows_its_price_and_reports_daily_also_after_a_kill(tmp_path):
+def test_server_pays_once_follows_its_setting_and_reports_daily_also_after_a_kill(tmp_path):
     program = edited(
-        SHOW_PRICE,
         ("datetime.now(UTC).date()", "os.readlink('today')"),
         ("sleep(60)", "sleep(0.2)"),
         ('lock("nightly")', 'lock("nightly", ttl=5)'),
-        ("owners.values()))\n", "owners.values()))\n                    logging.warning('reported %s.', key)\n"),
+        ("keys(Wallet)]))\n", "keys(Wallet)]))\n                    logging.warning('reported %s.', key)\n"),
     )
     (tmp_path / "today").symlink_to("monday")
     with ExitStack() as stack:
         shop = Shop(stack, tmp_path, program)
         shop.start("abc")
         shop.wait_ready("abc")
-        wait_until(lambda: "reported sold/monday." in shop.output)
-        assert shop.buy("a", "ann", 7) == (503, {"detail": "there is no price yet"})
-        shop.set_price(30, "abc")
-        key, sold = uuid4(), (200, {"customer": "ann", "seat": 7, "price": 30})
-        assert [shop.buy(name, "ann", 7, key) for name in "abc"] == [sold] * 3
-        assert shop.buy("b", "bob", 7) == (409, {"detail": "the seat is sold"})
-        assert shop.buy("b", "bob", 501)[0] == 404
-        assert shop.buy("b", "bob", 8, "no UUID")[0] == 422
-        assert shop.request("b", "POST", "/customers/bob/seats/8")[0] == 422
+        wait_until(lambda: "reported wallets/monday." in shop.output)
+        assert shop.request("a", "GET", "/banner") == (200, None)
+        shop.set_banner("open", "abc")
+        key, paid = uuid4(), (200, {"balance": "70"})
+        assert [shop.pay(name, "ann", 30, key) for name in "abc"] == [paid] * 3
+        assert shop.pay("b", "ann", 31, key) == REFUSED
+        assert shop.pay("b", "bob", -1)[0] == 422
+        assert shop.pay("b", "bob", 1, "no UUID")[0] == 422
+        assert shop.request("b", "POST", "/wallets/bob/payments?to=shop&amount=1")[0] == 422
 
         shop.operate("move-leader", "a", "a")
         shop.stop("a", signal.SIGKILL)
-        assert shop.buy("b", "ann", 7, key) == sold
-        shop.set_price(80, "bc")
-        assert shop.buy("c", "ann", 7, key) == sold
-        assert shop.buy("c", "ann", 8) == (409, {"detail": "not enough money"})
-        assert shop.buy("c", "bob", 8) == (200, {"customer": "bob", "seat": 8, "price": 80})
+        wait_until(lambda: shop.pay("b", "ann", 30, key) == paid)
+        shop.set_banner("busy", "bc")
+        assert shop.pay("c", "ann", 80) == REFUSED
+        assert shop.pay("c", "bob", 80) == (200, {"balance": "20"})
         (tmp_path / "tomorrow").symlink_to("tuesday")
         (tmp_path / "tomorrow").replace(tmp_path / "today")
-        wait_until(lambda: "reported sold/tuesday." in shop.output)
+        wait_until(lambda: "reported wallets/tuesday." in shop.output)
 
         shop.stop("b", signal.SIGKILL)
         key = uuid4()
-        status, body = shop.buy("c", "cat", 9, key)
+        status, body = shop.pay("c", "cat", 80, key)
         assert (status, "repeat the request" in body["detail"]) == (503, True)
         shop.start("ab")
         shop.wait_ready("abc")
-        wait_until(lambda: shop.buy("a", "cat", 9, key) == (200, {"customer": "cat", "seat": 9, "price": 80}))
+        wait_until(lambda: shop.pay("a", "cat", 80, key) == (200, {"balance": "20"}))
         assert [shop.balance("a", customer) for customer in ("ann", "bob", "cat")] == [70, 20, 20]
-        assert shop.operate("kv get", "a", "sold/", "--prefix").split() == ["sold/monday", "0", "sold/tuesday", "2"]
-        assert shop.output.count("reported sold/") == 2
+        reports = shop.operate("kv get", "a", "wallets/", "--prefix").split()
+        assert reports == ["wallets/monday", "0", "wallets/tuesday", "3"]
+        assert shop.output.count("reported wallets/") == 2
     assert "Traceback" not in shop.output
 
 
 @pytest.mark.release
-def test_each_order_is_charged_once_in_a_kill_a_rolling_restart_a_lost_volume_and_a_fourth_node(tmp_path):
-    seats, statuses, serving = count(1), [], ["a"]
+def test_each_payment_is_made_once_in_a_kill_a_rolling_restart_a_lost_volume_and_a_fourth_node(tmp_path):
+    statuses, serving = [], ["a"]
 
-    def buy():
-        """Send an order until it has a final response."""
-        seat, key = next(seats), uuid4()
-        while (status := shop.buy(serving[0], "ann", seat, key)[0]) in (None, 503):
+    def pay():
+        """Send a payment until it has a final response."""
+        key = uuid4()
+        while (status := shop.pay(serving[0], "ann", 1, key)[0]) in (None, 503):
             assert shop.processes[serving[0]].poll() is None
         statuses.append(status)
         return status == 200
 
-    program = edited(SHOW_PRICE, ("range(1, 501)", "range(1, 200_000)"), ("return 100", "return 1_000_000"))
+    program = edited((", report_nightly]", "]"))
     with ExitStack() as stack:
-        shop = Shop(stack, tmp_path, program.replace(", report_nightly]", "]"))
+        shop = Shop(stack, tmp_path, program, WALLET.replace("Decimal(100)", "Decimal(1_000_000)"))
         shop.start("abc")
         shop.wait_ready("abc")
-        shop.set_price(1, "abc")
         shop.operate("move-leader", "a", "a")
-        with load(buy) as make_progress:
+        with load(pay) as make_progress:
             make_progress()
             serving[0] = "b"
             shop.stop("a", signal.SIGKILL)
@@ -232,7 +226,7 @@ app = FastAPI(lifespan=own_lifespan)""",
 
 
 def test_process_stops_on_sigterm_without_a_majority_and_exits_with_1_after_a_failure(tmp_path):
-    """The shop's watch sees the failure first, and its error ends the block of ``exit_on_failure``."""
+    """The program's watch sees the failure first, and its error ends the block of ``exit_on_failure``."""
     failing_store = """
 class FailingStore(KeyValueStore):
     def apply(self, index, command):

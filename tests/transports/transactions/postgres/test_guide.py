@@ -1,4 +1,4 @@
-"""The programs and the SQL of own-database.md and own-participant.md, and the README's transaction, as printed."""
+"""The programs and the SQL of own-database.md and own-participant.md, and the tour's transaction, as printed."""
 
 import re
 import subprocess
@@ -59,15 +59,15 @@ async def test_programs_commit(bank, tmp_path, monkeypatch, program, printed):
         assert await bank.balances() == {"ann": 70}
 
 
-async def test_transaction_of_the_readme_changes_both_databases_or_neither(bank, tmp_path, monkeypatch):
+async def test_transaction_of_the_tour_changes_both_databases_or_neither(bank, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     savings, [port] = Bank(bank.server), free_ports(1)
-    readme = (Path(__file__).parents[4] / "README.md").read_text("utf-8")
-    [source] = re.findall(r"```py\n# transfer.py\n(.*?)anyio.run\(main\)\n```", readme, re.DOTALL)
+    tour = (PAGES / "tour.md").read_text("utf-8")
+    [source] = re.findall(r"```py\n# transfer.py\n(.*?)anyio.run\(main\)\n```", tour, re.DOTALL)
     source = source.replace("postgresql://app@127.0.0.1/checking", bank.url)
     source = source.replace("postgresql://app@127.0.0.1/savings", savings.url).replace("50051", str(port))
     names = {}
-    exec(compile(source, "README.md", "exec"), names)
+    exec(compile(source, "tour.md", "exec"), names)
 
     await names["main"]()
     assert [(await each.balances())["ann"] for each in (bank, savings)] == [70, 130]
