@@ -31,7 +31,7 @@ SHELL_SETTINGS = re.compile(
 """The variables of a user's shell that would configure the code under test. The exceptions configure the tests."""
 
 collect_ignore = ["grpcio_sdks", "grpclib_sdks", "hosts", "web_clients"]  # each needs its own environment
-pytest_plugins = ["support.durations", "support.skips", "support.tiers", "support.hangs"]
+pytest_plugins = ["support.skips", "support.tiers", "support.hangs"]
 
 settings.register_profile("fixed", derandomize=True, database=None, deadline=None)
 settings.register_profile("search", derandomize=False, max_examples=1_000, deadline=None, print_blob=True)

@@ -132,7 +132,7 @@ silence: .venv-full/installed ## check the recovery from faults that close no co
 python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the oldest dependencies), 3.13, 3.14, 3.14t, 3.15 or pypy: TESTS=path
 	@python=$$(sh scripts/find_python.sh $*) || { $(call without,Python $*); exit; }; set -ex; \
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
-	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --any-cost $(SAMPLE_$*)); \
+	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --all-folders $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py; \
 		.venv-$*/bin/pytest -q tests/actors/node/test_failover.py -k raft)
 SAMPLE_3.12 := --sample=4
@@ -160,7 +160,7 @@ eager: .venv/ready ## run the quick tests on asyncio under its eager task factor
 	"$$python" -m venv --without-pip .venv-eager; \
 	$(PIP) --python .venv-eager install -q --no-compile --no-deps -r constraints.txt; \
 	$(PIP) --python .venv-eager install -q --no-deps --no-build-isolation --editable .; \
-	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick --any-cost -k asyncio $(call pick,--sample=3)
+	.venv-eager/bin/python -m pytest -q -p support.eager --tier=quick --all-folders -k asyncio $(call pick,--sample=3)
 
 uvloop: .venv-full/installed ## run the tests of sockets, lost connections and streams on uvloop
 	$(BIN)/pytest -q -p support.on_uvloop $(ON_UVLOOP)

@@ -1,6 +1,6 @@
 # Targets that no gate runs.
 
-.PHONY: chaos administer soak flaky stalls fallbacks coverage durations bench profile build release lock
+.PHONY: chaos administer soak flaky stalls fallbacks coverage bench profile build release lock
 
 ## Searches, measurements and maintenance (not part of the gate or the release check):
 
@@ -23,13 +23,10 @@ stalls: .venv-full/installed ## repeat each async test with clocks that sometime
 		--stall-seed $(SEED) -o timeout_func_only=true $(TESTS)
 
 fallbacks: .venv/installed ## run the quick tests of the gRPC layer with all optional private names hidden: TESTS=path
-	$(PURE)/pytest $(PARALLEL) -n 2 --tier=quick --any-cost -p support.hidden_names $(or $(TESTS),$(addprefix tests/,base rpc grpcio_adapter testing))
+	$(PURE)/pytest $(PARALLEL) -n 2 --tier=quick --all-folders -p support.hidden_names $(or $(TESTS),$(addprefix tests/,base rpc grpcio_adapter testing))
 
 coverage: .venv-full/group-integrations node-tools ## compare the branch coverage of the quick tier with that of the gate's tests
 	sh scripts/coverage.sh $(BIN) $(PARALLEL)
-
-durations: .venv-full/group-integrations node-tools tonic-peer ## measure the tests' costs, which decide their tiers: TESTS=path
-	$(BIN)/pytest $(PARALLEL) --record-durations -m 'not (stress or timed or release)' --ignore=$(ADAPTER) $(TESTS)
 
 PYPY = $(wildcard .venv-pypy/bin/python)
 FREE_THREADED = $(wildcard .venv-3.14t/bin/python)

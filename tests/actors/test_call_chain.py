@@ -211,7 +211,7 @@ keys = st.one_of(
 references = st.builds(AddressableReference, st.text(min_size=1, max_size=20), keys)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.lists(references, max_size=100))
 def test_forwarded_call_chain_is_truncated_to_the_nearest_callers(chain):
     waiting = None
@@ -229,7 +229,7 @@ def test_forwarded_call_chain_is_truncated_to_the_nearest_callers(chain):
     assert chain_of(waiting) == ()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.lists(references, max_size=MAX_CALLERS))
 def test_call_chain_round_trips_and_adds_no_bytes_when_empty(callers):
     invocation = Invocation(AddressableReference("T", NoKey()), "m", callers=tuple(callers))

@@ -261,7 +261,7 @@ async def test_invocation_that_misses_an_inherited_deadline_names_detached():
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(2))
 async def test_interleaved_users_see_only_their_own_identity_deadline_and_trace(seed):
     from support.spans import recorded

@@ -10,7 +10,7 @@ from support.checkpoints import at_every_checkpoint
 from support.cluster import Ledger, cluster, owned_by
 from support.settle import turns, until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.release]
 
 
 def idle(node):

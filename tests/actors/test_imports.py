@@ -33,7 +33,7 @@ anyio.run(main)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 def test_plain_actors_do_not_import_the_durable_package():
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True)

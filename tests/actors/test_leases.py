@@ -30,7 +30,7 @@ def warnings(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_invocations_wait_out_an_etcd_outage_longer_than_the_lease(shelf):
     waits = [0.0, 4.0, 9.0, 10.0, 14.0, 19.9, 20.0, 20.1, 20.5, 21.0, 22.0, 25.0, 29.0, 30.0, 31.0]
     values = []
@@ -342,7 +342,7 @@ async def write_through(trouble, leases):
     return shelf.overlaps, writers.lost
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_activations_never_overlap_when_an_etcd_outage_outlasts_the_lease():
     async def trouble(members):
         for _ in range(3):
@@ -354,7 +354,7 @@ async def test_activations_never_overlap_when_an_etcd_outage_outlasts_the_lease(
     assert await write_through(trouble, ALL) == (0, [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_activations_never_overlap_when_a_node_is_partitioned_from_etcd():
     async def trouble(members):
         members.cables["n1"].silence()
@@ -365,7 +365,7 @@ async def test_activations_never_overlap_when_a_node_is_partitioned_from_etcd():
     assert await write_through(trouble, ALL) == (0, [])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_activations_never_overlap_when_a_process_pause_outlasts_the_lease():
     async def trouble(members):
         for _ in range(2):

@@ -87,6 +87,7 @@ def test_traceback_keeps_the_frames_and_the_start_of_a_huge_message(caplog, text
     assert "SUPPRESSED" not in trace
 
 
+@pytest.mark.slow
 def test_search_for_secrets_does_not_scan_the_scheme_from_each_dot():
     # Quadratic time would exceed the test's timeout.
     text = "a." * 500_000

@@ -246,6 +246,7 @@ def test_parser_passes_the_self_check_of_merging(library, monkeypatch):
     assert output_of(f"import sys; sys.modules['protobuf_ext'] = None; {program}") == ["True"]
 
 
+@pytest.mark.slow
 @relies_on("_sock", "CoreConnection")
 @pytest.mark.once
 def test_pg8000_keeps_its_socket_file_in_the_sock_attribute():

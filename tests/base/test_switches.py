@@ -62,7 +62,7 @@ def test_node_accepts_the_variable(monkeypatch):
 
 
 @pytest.mark.anyio
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.posix("worker processes")
 async def test_worker_process_inherits_the_value_from_code(monkeypatch):
     async def serve(*, task_status):

@@ -95,6 +95,7 @@ def test_generated_messages_encode_the_same_bytes_as_google_protobuf(generated: 
         compare(fill(google(), chance), cls)
 
 
+@pytest.mark.slow
 def test_field_with_presence_is_none_until_set_and_encoded_when_set(generated: Generated) -> None:
     for package, present in (("two", True), ("three", False), ("three_optional", True), ("edition", True)):
         cls = generated.module(package).M

@@ -88,7 +88,7 @@ def test_common_google_api_imports_resolve_without_a_proto_path(tmp_path: Path) 
     assert "google/api/__init__.py" not in files
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_generated_code_is_independent_of_working_directory_and_hash_seed(
     protos: Path, tmp_path: Path, generated: dict[str, str]
 ) -> None:
@@ -107,7 +107,7 @@ def test_generated_code_is_independent_of_working_directory_and_hash_seed(
     assert written == generated
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_generated_code_needs_no_compiler() -> None:
     """The generated packages of orbit_net import neither the compiler, nor grpcio, nor google.protobuf."""
     modules = [

@@ -123,7 +123,7 @@ def listing(folder):
     return sorted(path.relative_to(folder).as_posix() for path in Path(folder).rglob("*.py*"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("runtime", ["python", "upb"])
 def test_generated_modules_behave_like_those_of_grpcio_tools(project, runtime):
     def observe(folder):
@@ -230,7 +230,7 @@ server.stop(None).wait()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("implementation", ["grpc", "orbit_net.grpcio"])
 def test_generated_services_run_on_grpcio_and_on_the_grpcio_shim_without_it(project, implementation):
     assert generate() == 0

@@ -20,7 +20,7 @@ PROTO = 'syntax = "proto3"; package a; message M { string x = 1; } service S { r
 TRAPS = ("betterproto2_compiler", "google", "grpc", "grpc_tools", "jinja2", "json", "ruff", "typing_extensions")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("packages", ["", os.pathsep, os.curdir])
 def test_gen_imports_nothing_from_the_working_directory(tmp_path: Path, packages: str) -> None:
     """Not even where PYTHONPATH has an entry that means 'here'."""

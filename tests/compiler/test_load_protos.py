@@ -73,7 +73,7 @@ def test_load_protos_reports_an_invalid_file_with_line_and_column(proto):
         load_protos("demo.proto")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_another_process_unpickles_after_loading_the_same_file(proto):
     script = (
         "import pickle, sys\nfrom orbit_net.compiler import load_protos\n"

@@ -49,7 +49,7 @@ def test_protoc_plugin_generates_the_same_messages_as_the_built_in_compiler(tmp_
     assert {file.name: file.content for file in response.file} == compile_protos([str(tmp_path)])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_codegen_runs_without_native_extension_packages(tmp_path):
     script = (
         "import sys\nsys.modules.update(dict.fromkeys(['betterproto2_compiler', 'grpc', 'grpc_tools', 'ruff']))\n"
@@ -75,7 +75,7 @@ enum Same { SAME = 0; SAME_B = 1; }
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_generated_names_match_those_of_the_betterproto2_plugin(tmp_path, monkeypatch):
     (tmp_path / "names.proto").write_text(NAMES, encoding="utf-8")
     (tmp_path / "theirs").mkdir()

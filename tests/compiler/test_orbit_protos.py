@@ -69,6 +69,7 @@ def test_any_of_the_application_unpacks_an_installed_class(loaded):
     assert where.from_json(where.to_json()).extra.unpack() == A
 
 
+@pytest.mark.slow
 def test_messages_and_methods_with_installed_classes_have_descriptors(loaded):
     where = loaded.depot.Where(node=A)
     assert from_google(to_google(where), type(where)) == where

@@ -82,6 +82,7 @@ def test_code_generated_for_a_sys_path_root_is_importable_and_shadows_no_install
     _run(PROGRAM.format("", google="google_", logging="logging_"), project / "lib")
 
 
+@pytest.mark.release
 def test_generated_package_works_after_being_moved(project: Path) -> None:
     assert main(["gen", "--out=app/inner/generated", "protos"]) == 0
     _run(PROGRAM.format("app.inner.generated.", google="google", logging="logging"), project)
@@ -111,6 +112,7 @@ def test_imports_used_only_for_options_generate_no_messages(project: Path) -> No
     assert "class HttpRule" in compile_protos(["protos"])["google/api/__init__.py"]
 
 
+@pytest.mark.release
 def test_examples_in_gen_help_work_as_written(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["gen", "--help"])

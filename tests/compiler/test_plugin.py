@@ -33,7 +33,7 @@ def _protoc(protos: Path, out: Path, *options: str) -> subprocess.CompletedProce
     return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_plugin_under_protoc_writes_the_same_stubs_as_gen(
     protos: Path, tmp_path: Path, generated: dict[str, str]
 ) -> None:
@@ -47,7 +47,7 @@ def test_plugin_under_protoc_writes_the_same_stubs_as_gen(
     assert sync == generated["acme/shop/v1/services_sync.py"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_plugin_with_the_messages_option_writes_the_same_files_as_gen(
     protos: Path, tmp_path: Path, generated: dict[str, str]
 ) -> None:
@@ -65,7 +65,7 @@ def test_plugin_with_the_messages_option_writes_the_same_files_as_gen(
     assert "from message_pool import" in (tmp_path / "a" / "__init__.py").read_text("utf-8")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_protoc_shows_errors_of_the_plugin(protos: Path, tmp_path: Path) -> None:
     """An unknown option ends in one line by protoc, not in a traceback."""
     done = _protoc(protos, tmp_path, "--orbit_net_opt=modul=stubs")
@@ -73,7 +73,7 @@ def test_protoc_shows_errors_of_the_plugin(protos: Path, tmp_path: Path) -> None
     assert re.fullmatch(r"--orbit_net_out: orbit_net: .*'modul=stubs'.*\n", done.stderr)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_plugin_exits_1_with_one_line_on_input_that_is_not_a_request() -> None:
     done = subprocess.run([PLUGIN], input=b"\n", capture_output=True, check=False)
     assert done.returncode == 1

@@ -15,7 +15,7 @@ import orbit_net
 from orbit_net.compiler import compile_protos, write
 from support.node_tools import node_tool
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 USER = Path(__file__).parent / "user"

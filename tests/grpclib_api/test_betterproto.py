@@ -826,7 +826,7 @@ anyio.run(main, backend=sys.argv[1])
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_fork_works_on_asyncio_and_fails_clearly_on_trio(anyio_backend_name):
     # In its own process, because the stub leaves an asyncio loop with pending tasks behind.
     command = [sys.executable, "-c", FORK, anyio_backend_name]

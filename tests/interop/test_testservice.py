@@ -146,6 +146,7 @@ def test_every_skipped_interop_case_has_a_reason():
         assert any(cases.gap(case, gap.client, gap.server) is gap for case in cases.CASES)
 
 
+@pytest.mark.release
 def test_interop_case_skipped_without_a_reason_counts_as_failed():
     """The table takes a skip without words for a failure."""
     from testservice.table import Table

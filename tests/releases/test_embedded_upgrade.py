@@ -153,6 +153,7 @@ async def test_group_that_has_no_system_entries_keeps_its_data_and_accepts_keys(
         assert await nodes["c"].call("read", ACCOUNTS) == [INITIAL + 2] * len(ACCOUNTS)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_store", [False, True], ids=["without Raft", "with Raft"])
 async def test_hosted_states_move_into_the_group_and_outlive_their_former_hosts(tmp_path, old_release, has_store):
     async with group(tmp_path, peers_named(*"abc")) as nodes:

@@ -13,7 +13,7 @@ from support.release_history import Application, new_history
 from support.releases import COMMITS, check_out, run_on
 from support.seeding import SEED
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.release]
 
 RELEASES = [*COMMITS][[*COMMITS].index("0.4.0") :]
 """The releases that record schemas."""

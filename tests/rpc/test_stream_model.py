@@ -15,6 +15,7 @@ from support.stream_model import run_programs
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_time")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.slow) for first in range(10, 100, 10))])
 async def test_random_programs_end_without_leaks_or_lost_messages(first, caplog):
     for seed in range(first, first + 10):

@@ -18,7 +18,6 @@ from types import CoroutineType
 
 import pytest
 
-from support import durations
 from support.tiers import is_long
 
 IDLE_TIMEOUT = 60.0
@@ -82,10 +81,7 @@ def pytest_runtest_protocol(item):
 
 
 def _is_cheap(item):
-    if is_long(item) or item.get_closest_marker("timeout") or item.config.getoption("timeout"):
-        return False
-    cost = durations.read(item.config.rootpath).get(item.nodeid.partition("[")[0], 0)
-    return cost <= durations.RELEASE_LIMIT
+    return not (is_long(item) or item.get_closest_marker("timeout") or item.config.getoption("timeout"))
 
 
 def _report(item):

@@ -1,29 +1,25 @@
 """A pytest plugin that splits the suite into three tiers: ``--tier=quick``, ``--tier=slow`` and ``--tier=release``.
 
 Each case is in exactly one tier; without the option all cases run. ``make test`` runs the quick tier, the gate adds the
-slow tier, and the release check the rest. The costs are those of ``support.durations``. A test without one counts as
-cheap, so a new test runs in the gate.
+slow tier, and the release check the rest. A test's tier follows from its folder and its marks:
 
-The quick tier leaves out:
+======================  ====================  ==========================  ====================
+Folder                  no mark               ``slow``                    :data:`RELEASE_MARKS`
+======================  ====================  ==========================  ====================
+in :data:`QUICK`        a sample is quick     not quick                   release
+in :data:`GATE`         all run in the gate   all run in the gate         release
+any other               gate, on one loop     one case runs in the gate   release
+======================  ====================  ==========================  ====================
 
-- the tests marked ``slow``, ``stress``, ``timed`` or ``release``, and the folders in :data:`SLOW_FOLDERS`;
+A case marked ``gate`` always runs in the gate. The sample of the quick tier leaves out:
+
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
-- of a test with many combinations of parameters, all but a sample in which each value occurs;
+- of a test with many combinations of parameters, all but some in which each value occurs;
 - of an async test, all cases but one, except in those two lists and if it depends on the interpreter. Such cases are
-  expensive: most start a server or a cluster;
-- the tests above ``QUICK_LIMIT``, except in :data:`NETWORK_LAYER`. Each file keeps the cheapest of them, if that is
-  within ``GATE_LIMIT``.
+  expensive: most start a server or a cluster.
 
-Of the other cases, the release tier has:
-
-- the tests marked ``stress``, ``timed`` or ``release``;
-- the tests above ``RELEASE_LIMIT``, and all cases but one of those above ``GATE_LIMIT``;
-- of a cheaper case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS`.
-
-A case in :data:`GATE`, or marked ``gate``, stays in the slow tier whatever it costs, on each loop.
-
-``--any-cost`` ignores the costs, which gives a larger quick tier for other interpreters and systems. ``--tier=windows``
-is that plus the tests marked ``windows``. ``--one-loop`` spares the tests marked ``slow(all_loops=True)``.
+``--all-folders`` samples the other folders too, which gives a larger quick tier for other interpreters and systems.
+``--tier=windows`` is that plus the tests marked ``windows``. ``--one-loop`` spares the mark ``slow(all_loops=True)``.
 
 The loop and the samples follow from the test's name and ``TEST_ORBIT_NET_SEED``.
 
@@ -41,14 +37,31 @@ from pathlib import Path
 
 import pytest
 
-from support import durations
 from support.seeding import SEED
 
 TESTS = Path(__file__).parents[1]
+QUICK = (
+    "actors/replicated/",
+    "base/aio/",
+    "compiler/",
+    "docs/test_readme",
+    "node/",
+    "rpc/client/",
+    "rpc/codec/",
+    "rpc/http2/",
+    "rpc/server/",
+    "rpc/services/",
+    "rpc/transport/",
+    "transports/model/",
+    "transports/raft/",
+    "transports/streams/",
+    "transports/transactions/",
+)
+"""Path prefixes of ``make test``: the README's programs, and what they run on. It imports no other test file."""
 SLOW_FOLDERS = ("interop/", "system/chaos/")
-"""Folders that the quick tier does not even import."""
+"""Folders that are never quick, even with ``--all-folders``."""
 SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress|timed|release)\b", re.MULTILINE)
-"""Nor does it import a file that is marked as a whole."""
+"""The quick tier does not import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
 """Folders whose subject differs between the event loops."""
 NETWORK_LAYER = (
@@ -71,7 +84,6 @@ NETWORK_LAYER = (
 TRANSPORTS = (
     *NETWORK_LAYER,
     "transports/streams/",
-    "transports/streams/test_connect.py",
     "actors/routing/test_departures.py",
     "actors/test_fuzz.py",
     "node/",
@@ -102,8 +114,9 @@ TRANSPORTS = (
 """Path prefixes of all tests of the four transports and the pool."""
 GATE = (
     *TRANSPORTS,
+    "actors/replicated/",
     # The README, the last release's names, generated code and nodes, and the stored data of every release.
-    "docs/test_readme.py",
+    "docs/test_readme",
     "releases/test_actor_records.py",
     "releases/test_documented_names.py",
     "releases/test_generated_code.py",
@@ -134,15 +147,15 @@ LOOP = "anyio_backend"
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=["quick", "slow", "release", "windows"], help="run one tier (default: all)")
     parser.addoption("--transports", action="store_true", help="collect only the four transports and the pool")
-    parser.addoption("--any-cost", action="store_true", help="with --tier: move no test because of its duration")
+    parser.addoption("--all-folders", action="store_true", help="with --tier=quick: sample all folders")
     parser.addoption("--shard", metavar="I/N", help="collect only the I-th of every N test files, from 1")
     parser.addoption("--sample", type=int, default=1, metavar="N", help="run one in N of the selected cases")
-    parser.addoption("--one-loop", default="", metavar="REGEX", help="run matching cases marked slow on one loop each")
+    parser.addoption("--one-loop", default="", metavar="REGEX", help="run each matching long case on only one loop")
     parser.addoption("--list-quick", type=Path, metavar="FILE", help="with --tier: write the quick tier's cases there")
 
 
 def pytest_configure():
-    for prefix in ALL_LOOPS + GATE:
+    for prefix in QUICK + ALL_LOOPS + GATE:
         if not any(TESTS.glob(f"{prefix}*")):
             raise pytest.UsageError(f"{__file__} lists {prefix}, which does not exist")
 
@@ -152,20 +165,28 @@ def pytest_ignore_collect(collection_path, config):
     is_test_file = collection_path.match("test_*.py")
     if tier in ("quick", "windows") and _is_in(collection_path, SLOW_FOLDERS):
         return True
-    if tier == "quick" and is_test_file and SLOW_FILE.search(collection_path.read_bytes()):
+    if tier == "quick" and is_test_file and not _is_quick_file(collection_path, config):
         return True
     if config.getoption("transports") and is_test_file and not _is_in(collection_path, TRANSPORTS):
         return True
     if (shard := config.getoption("shard")) and is_test_file:
         number, count = map(int, shard.split("/"))
-        return True if _file_numbers(config.rootpath)[collection_path] % count != number - 1 else None
+        return True if _file_numbers(config)[collection_path] % count != number - 1 else None
     return None
 
 
+def _is_quick_folder(path, config):
+    return config.getoption("all_folders") or config.getoption("tier") == "windows" or _is_in(path, QUICK)
+
+
+def _is_quick_file(path, config):
+    return _is_quick_folder(path, config) and not SLOW_FILE.search(path.read_bytes())
+
+
 @cache
-def _file_numbers(root):
+def _file_numbers(config):
     """Number the test files in order of size, so that dealing them out gives shards of a similar duration."""
-    files = sorted((root / "tests").rglob("test_*.py"), key=lambda path: (path.stat().st_size, path))
+    files = sorted(TESTS.rglob("test_*.py"), key=lambda path: (_is_quick_file(path, config), path.stat().st_size, path))
     return {path: number for number, path in enumerate(files)}
 
 
@@ -175,7 +196,7 @@ def pytest_collection_modifyitems(config, items):
     yield
     pattern, chosen = config.getoption("one_loop"), {}
     for item in sorted(items, key=lambda item: _shuffled(item.name)):
-        slow = item.get_closest_marker("slow")
+        slow = item.get_closest_marker("slow") or item.get_closest_marker("release")
         is_shared = pattern and slow and not slow.kwargs.get("all_loops") and re.search(pattern, item.nodeid)
         chosen.setdefault((item.nodeid.partition("[")[0], *_values(item, loops=False)) if is_shared else item, item)
     kept = set([*chosen.values()][:: config.getoption("sample")])
@@ -187,8 +208,7 @@ def _select_tier(config, items):
     tier = config.getoption("tier")
     if tier is None:
         return
-    costs = {} if tier == "windows" or config.getoption("any_cost") else durations.read(config.rootpath)
-    quick = _quick_cases(items, costs)
+    quick = _quick_cases(item for item in items if _is_quick_folder(item.path, config))
     listing = config.getoption("list_quick")
     if listing and getattr(config, "workerinput", {}).get("workerid", "gw0") == "gw0":  # all xdist workers agree
         listing.write_text("".join(sorted(f"{item.nodeid}\n" for item in quick)), "utf-8")
@@ -197,7 +217,7 @@ def _select_tier(config, items):
     elif tier == "windows":
         selected = quick | {item for item in items if item.get_closest_marker("windows")}
     else:
-        slow = _slow_cases(items, quick, costs)
+        slow = _slow_cases(items, quick)
         selected = slow if tier == "slow" else set(items) - quick - slow
     config.hook.pytest_deselected(items=[item for item in items if item not in selected])
     items[:] = [item for item in items if item in selected]
@@ -208,46 +228,32 @@ def is_long(item):
     return bool(_marks(item) & (RELEASE_MARKS | {"slow"})) or _is_in(item.path, SLOW_FOLDERS)
 
 
-def _quick_cases(items, costs):
+def _quick_cases(items):
     """Return the set of the items that belong to the quick tier."""
     tests = _by_test(item for item in items if not is_long(item))
-    # The tests that start a server or a node reach much code that the cheap ones of their file do not.
-    cheapest = {}
-    for name in sorted(tests.keys() & costs.keys(), key=lambda name: (costs[name], name)):
-        if costs[name] <= durations.GATE_LIMIT:
-            cheapest.setdefault(tests[name][0].path, name)
-    quick = set()
-    for name, cases in tests.items():
-        path = cases[0].path
-        if costs.get(name, 0) <= durations.QUICK_LIMIT or cheapest.get(path) == name or _is_in(path, NETWORK_LAYER):
-            quick.update(islice(_sample(cases), _limit(cases[0])))
-    return quick
+    return {case for cases in tests.values() for case in islice(_sample(cases), _limit(cases[0]))}
 
 
-def _slow_cases(items, quick, costs):
+def _slow_cases(items, quick):
     """Return the set of the items that belong to the slow tier."""
-    slow = set()
-    for name, cases in _by_test(item for item in items if not _marks(item) & RELEASE_MARKS).items():
-        cost = costs.get(name, 0)
-        if _is_in(cases[0].path, GATE):
-            slow.update(cases)
-        elif cost <= durations.GATE_LIMIT:
-            slow.update(_on_one_loop(cases, quick))
-        elif marked := [case for case in cases if "gate" in _marks(case)]:
-            slow.update(marked)
-        elif cost <= durations.RELEASE_LIMIT and quick.isdisjoint(cases):
+    candidates = [item for item in items if not _marks(item) & RELEASE_MARKS]
+    slow = {item for item in candidates if _is_in(item.path, GATE) or "gate" in _marks(item)}
+    for cases in _by_test(item for item in candidates if "slow" not in _marks(item)).values():
+        slow.update(_on_one_loop(cases, quick))
+    for cases in _by_test(item for item in candidates if "slow" in _marks(item)).values():
+        if slow.isdisjoint(cases):
             slow.add(min(cases, key=lambda case: _shuffled(case.name)))
     return slow - quick
 
 
 def _on_one_loop(cases, quick):
-    """Return one case for each combination of the parameters other than the loop, with those that must stay."""
+    """Return one case for each combination of the parameters other than the loop, by preference a quick one."""
     if _is_in(cases[0].path, ALL_LOOPS):
         return cases
     chosen = {}
     for case in sorted(cases, key=lambda case: (case not in quick, _shuffled(case.name))):
         chosen.setdefault(tuple(_values(case, loops=False)), case)
-    return [*chosen.values(), *(case for case in cases if "gate" in _marks(case))]
+    return chosen.values()
 
 
 def _by_test(items):

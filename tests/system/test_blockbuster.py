@@ -44,7 +44,7 @@ with blockbuster_ctx():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 def test_tls_and_large_messages_pass_under_blockbuster(tmp_path):
     pytest.importorskip("blockbuster")

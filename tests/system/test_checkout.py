@@ -33,6 +33,7 @@ def checkout(tmp_path):
     return folder
 
 
+@pytest.mark.release
 def test_clone_with_autocrlf_has_the_same_bytes(checkout, tmp_path):
     files = [path.relative_to(checkout) for path in checkout.rglob("*") if path.is_file()]
     for words in (["init"], ["add", "--force", "."], ["commit", "-m", "copy"]):
@@ -42,6 +43,7 @@ def test_clone_with_autocrlf_has_the_same_bytes(checkout, tmp_path):
     assert [name for name in files if (clone / name).read_bytes() != (checkout / name).read_bytes()] == []
 
 
+@pytest.mark.release
 def test_environment_is_rebuilt_only_in_a_copied_or_moved_checkout(checkout, tmp_path):
     run(checkout, "make", ".venv/installed")
     (tmp_path / "link").symlink_to(checkout)

@@ -39,8 +39,6 @@ def test_unmarked():
 
 
 def run(folder, *arguments, share=100):
-    (folder / "tests").mkdir()
-    (folder / "tests/durations.toml").touch()
     (folder / "pytest.ini").write_text("[pytest]\ntimeout = 1000\nmarkers = slow", "utf-8")
     (folder / "conftest.py").write_text(CONFTEST.format(share=share), "utf-8")
     (folder / "test_it.py").write_text(TESTS, "utf-8")

@@ -149,7 +149,7 @@ async def etcd():
         await network.close()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("story", [channel, pool, actor_link, raft, transactions, etcd])
 async def test_hour_long_outage_logs_about_one_warning_per_minute(story, caplog):
     caplog.set_level(logging.INFO)

@@ -59,7 +59,7 @@ def small_environment(folder):
     return folder / "bin/python"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: PyInstaller needs more packages elsewhere")
 def test_frozen_program_has_the_native_api_the_api_page_and_the_stand_in(tmp_path):

@@ -55,7 +55,7 @@ ConfigurationError: .*TLS.*ssl module.*
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_pyodide_runs_in_memory_calls_and_rejects_sockets_and_tls(tmp_path):
     program = (GREETER / "calls.py").read_text("utf-8")
     assert RUN in program
@@ -64,7 +64,7 @@ def test_pyodide_runs_in_memory_calls_and_rejects_sockets_and_tls(tmp_path):
     assert re.fullmatch(re.escape(SAID) + REFUSED, printed), printed
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_deadline_expires_although_the_loop_rejects_a_time_that_has_just_passed(tmp_path):
     program = """
 import asyncio, types

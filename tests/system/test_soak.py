@@ -13,7 +13,7 @@ pytestmark = pytest.mark.once
 SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the soak test reads /proc")
 @pytest.mark.parametrize("pairing", ["asyncio/grpcio", "grpcio/trio"])
 def test_short_soak_passes(pairing):

@@ -69,7 +69,7 @@ async def test_long_timeout_does_not_expire():
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 def test_injecting_event_loop_stalls_fails_only_tests_that_depend_on_real_time(tmp_path):
     (tmp_path / "test_some.py").write_text(STALLING, "utf-8")
     done = run_pytest(tmp_path, "-p", "support.stalls", "-p", "orbit_net.testing.pytest", "-p", "anyio")
@@ -121,7 +121,7 @@ def test_property(a, number):
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 def test_moving_a_file_changes_neither_its_quick_cases_nor_their_inputs(tmp_path):
     def inputs(path):
         path.parent.mkdir()
@@ -153,7 +153,7 @@ def held(function: ast.AsyncFunctionDef) -> set[str]:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_fixture_holds_a_deadline_while_its_test_runs() -> None:
     """One that passes cancels the task in which anyio runs all tests, and on trio the suite then hangs for ever."""
     found = [

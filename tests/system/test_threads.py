@@ -43,7 +43,7 @@ def test_no_import_turns_the_gil_on():
     assert getattr(sys, "_is_gil_enabled", lambda: True)() != bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_threads_share_a_blocking_channel():
     def work(number):
         for turn in range(20):

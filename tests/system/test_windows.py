@@ -213,7 +213,7 @@ def test_every_module_can_be_imported():
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 def test_command_whose_output_pipe_is_closed_exits_without_a_traceback():
     command = [sys.executable, "-m", "orbit_net.cli", "config", "show"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -237,7 +237,7 @@ def test_command_succeeds_without_output_streams_as_under_pythonw(monkeypatch):
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 def test_terminating_the_reloader_ends_its_child(tmp_path):
     command = [sys.executable, "-m", "orbit_net.cli", "serve", "shop:services", "--reload"]
     with socket.create_server(("127.0.0.1", 0)) as server:

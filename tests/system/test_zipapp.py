@@ -35,6 +35,7 @@ assert page(b"{}", "/docs")
 """
 
 
+@pytest.mark.release
 def test_zipapp_finds_the_bundled_imports_and_the_api_page(tmp_path):
     package = Path(orbit_net.__file__).parent
     common = distribution("googleapis-common-protos")

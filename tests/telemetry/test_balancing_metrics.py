@@ -50,6 +50,7 @@ async def failing(channel, stub, servers, chosen):
     servers.services[chosen].failing = True
 
 
+@pytest.mark.slow
 async def test_outlier_ejection_is_counted_by_rule_and_cleared_on_channel_close():
     detection = OutlierDetection(
         interval=0.2, base_ejection=60, success_rate=None, failure_percentage=FailurePercentage(request_volume=5)

@@ -14,7 +14,7 @@ from support.etcd_server import needs_etcd
 from support.spans import recorded
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_etcd, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, needs_etcd, pytest.mark.release]
 
 
 async def transfer(nodes, leader, source, target):

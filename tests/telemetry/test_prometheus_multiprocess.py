@@ -83,7 +83,7 @@ def test_prometheus_multiprocess_exporter_fails_to_open_without_its_directory_va
         MultiprocessExporter().open()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_prometheus_counts_calls_of_a_parent_and_its_forked_child_once_each(tmp_path):
     """Both write at their exit, and the child does not repeat what it inherited."""
     environment = {**os.environ, "PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}

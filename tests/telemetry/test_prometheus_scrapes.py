@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.anyio, needs_prometheus]
 
 
 @pytest.mark.once
-@pytest.mark.slow
+@pytest.mark.release
 async def test_real_prometheus_scrapes_and_queries_the_call_metrics(tmp_path):
     async with metrics_server("127.0.0.1:0") as page, running() as (_, _, stub):
         for _ in range(5):

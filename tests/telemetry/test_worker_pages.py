@@ -59,7 +59,7 @@ def program(anyio_backend, tmp_path):
         process.communicate(timeout=HANG)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.anyio
 async def test_metrics_page_drops_a_killed_worker_and_shows_its_replacement(program):

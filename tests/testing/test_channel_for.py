@@ -145,6 +145,7 @@ async def test_in_memory_test_channel_cannot_be_entered_twice():
             pass
 
 
+@pytest.mark.slow
 async def test_in_memory_test_channel_cancelled_at_any_checkpoint_leaves_no_connection():
     async def scenario(knife):
         site = ChannelFor([Echo()], RawCodec())

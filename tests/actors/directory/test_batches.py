@@ -82,7 +82,7 @@ async def test_concurrent_requests_share_transactions_within_the_limits_of_etcd(
         assert sum(b"/actors/" in key for key in store.keys) == 100
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 async def test_batched_requests_have_the_results_of_single_ones(seed):
     async def history(together):
@@ -230,6 +230,7 @@ async def test_lookups_without_any_host_share_their_requests():
         assert found == [await a.resolve_addressable(owned), *[AddressableNotFound] * 639]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_release_of_unclaimed_actors_never_frees_one_that_is_claimed_meanwhile(seed):
     random, claimed = Random(seed), []

@@ -55,6 +55,7 @@ def resolver(servers, node=None, *, settings=STEADY, **options):
     return EtcdNodeResolver([server.endpoint for server in servers], node=node, settings=settings, **options)
 
 
+@pytest.mark.release
 async def test_concurrent_resolvers_agree_on_one_owner_per_actor():
     async with etcd() as servers, AsyncExitStack() as stack:
         resolvers = []
@@ -223,6 +224,7 @@ async def asked(resolver, reference):
                 await anyio.sleep(0.05)
 
 
+@pytest.mark.release
 async def test_directory_survives_the_loss_of_one_of_three_etcd_members():
     async with etcd(3) as servers, resolver(servers, info("n1", "Account"), settings=FAST) as first:
         assert await first.resolve_addressable(actor("before")) == NodeId("n1")
@@ -325,6 +327,7 @@ async def test_resolver_works_over_mtls_and_rejects_an_untrusted_etcd(tmp_path):
         await retry_until_started(distrust, lambda: "certificate" in told, first=0.5)
 
 
+@pytest.mark.release
 async def test_etcd_restore_keeps_clients_working_and_fencing_tokens_growing(tmp_path):
     async with etcd() as servers:
         [server] = servers

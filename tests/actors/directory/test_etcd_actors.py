@@ -39,6 +39,7 @@ async def member(endpoint, settings, name, *types, most=None):
             yield node
 
 
+@pytest.mark.release
 async def test_idempotent_calls_succeed_while_one_node_drains_and_another_dies():
     Ledger.log.clear()
     async with etcd() as [server], AsyncExitStack() as stack:
@@ -112,6 +113,7 @@ def processes(backend, endpoint, leases):
             process.stdout.close()
 
 
+@pytest.mark.release
 async def test_actors_of_a_killed_process_move_to_the_surviving_node(anyio_backend_name):
     async with etcd() as [server]:
         with processes(anyio_backend_name, server.endpoint, {"p1": FAST.lease, "p2": STEADY.lease}) as nodes:

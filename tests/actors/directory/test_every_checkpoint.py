@@ -88,6 +88,7 @@ async def test_cancelled_join_or_drain_leaves_no_node_registered_after_close():
             assert onlooker.nodes == (), "nobody is left"
 
 
+@pytest.mark.release
 async def test_node_can_register_again_after_its_resolver_is_cancelled_at_any_point():
     async with etcd() as [server]:
 

@@ -83,6 +83,7 @@ async def running():
         yield cluster
 
 
+@pytest.mark.slow
 async def test_first_call_costs_one_write_and_a_further_node_needs_no_raft():
     async with running() as cluster:
         for caller, further in (("a", "b"), ("b", "c"), ("c", "c2")):

@@ -181,6 +181,7 @@ async def check(seed):
     return usual[1]
 
 
+@pytest.mark.release
 @pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 40), marks=pytest.mark.slow)], ids=["few", "many"])
 async def test_reloading_actor_state_after_every_call_changes_no_result_or_stored_record(virtual_time, seeds):
@@ -195,7 +196,7 @@ CACHE = """
     self.unknown = state.unknown"""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 async def test_random_actor_programs_detect_an_injected_state_caching_bug(virtual_time, monkeypatch):
     """The cache is dropped by a turn that reads the state and fails, and so only kept references show it."""

@@ -46,7 +46,7 @@ class Storm:
             self.answered += 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("near", [True, False])
 @pytest.mark.parametrize("count", [1_500, pytest.param(20_000, marks=pytest.mark.stress)])
 async def test_overloaded_actor_has_no_backlog_once_its_callers_time_out(near, count):

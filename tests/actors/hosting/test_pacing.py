@@ -208,6 +208,7 @@ async def test_no_turn_starts_after_its_deadline(method, actors):
         assert current_pacer().shed == 40 - len(runs)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "actors"),
     [("write", 1), ("write", 10), ("write", 100), ("read", 100), ("peek", 100), ("nested", 100), ("transfer", 100)],
@@ -227,6 +228,7 @@ async def test_overloaded_node_keeps_its_goodput_and_sheds_without_retries(metho
         assert current_pacer().shed < 10 * 3 / COST
 
 
+@pytest.mark.release
 async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_first_backlog_is_done(
     anyio_backend_name,
 ):
@@ -242,6 +244,7 @@ async def test_methods_that_compute_after_an_await_keep_their_goodput_once_the_f
         assert outcomes[Status.OK] > share * 12 / COST
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("load", [1.3, 4])
 async def test_hot_actor_keeps_its_order_and_runs_no_call_that_it_sheds(load):
     async with running() as (client, _):
@@ -262,6 +265,7 @@ async def test_hot_actor_keeps_its_order_and_runs_no_call_that_it_sheds(load):
         assert shed.isdisjoint(runs)
 
 
+@pytest.mark.release
 async def test_callers_of_a_hot_actor_keep_their_goodput_and_are_not_limited_afterwards():
     async with running() as (client, _):
         keys = count()
@@ -274,6 +278,7 @@ async def test_callers_of_a_hot_actor_keep_their_goodput_and_are_not_limited_aft
         assert await burst(call, 18) == {Status.OK: 18}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("slow_every", [1, 8])
 async def test_calls_that_are_late_without_any_queue_shed_no_others(slow_every):
     async with running() as (client, _):
@@ -283,6 +288,7 @@ async def test_calls_that_are_late_without_any_queue_shed_no_others(slow_every):
         assert len(runs) == 100
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("slow", ["await", "actor of each order", "shared actor"])
 async def test_slow_supplier_fails_no_order_for_another(slow):
     async with running() as (client, _), anyio.create_task_group() as tasks:
@@ -300,6 +306,7 @@ async def test_slow_supplier_fails_no_order_for_another(slow):
         assert set(await offer(lambda: order(is_slow=False), 6, 12)) == {Status.OK}
 
 
+@pytest.mark.release
 async def test_outage_behind_nested_calls_refuses_no_call():
     async with running() as (client, _):
         keys = count()
@@ -347,6 +354,7 @@ async def test_eviction_starts_no_turn_that_waits_for_the_pacer():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_reminder_that_costs_the_lease_is_named_and_backed_off_on_all_nodes(caplog):
     async with running(hosts=("n1", "n2", "n3")) as (client, *_):
         await client.actor(Worker, 1).remind(4)
@@ -366,6 +374,7 @@ async def test_call_that_costs_the_lease_is_retried_only_once():
         assert len(runs) == 2
 
 
+@pytest.mark.release
 async def test_method_that_costs_the_lease_is_backed_off_for_new_calls_of_its_actor_only():
     async with running(Plain) as (client, _):
         for _ in range(20):

@@ -12,7 +12,7 @@ from support.keyspace_cluster import keyspace_cluster
 pytestmark = [pytest.mark.anyio, needs_etcd]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1, 2, 3])
 async def test_keyspace_and_real_etcd_respond_identically_to_random_requests(seed):
     requests = Requests(Random(seed))

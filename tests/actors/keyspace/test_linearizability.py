@@ -148,6 +148,7 @@ async def history_of(seed, troubles=8):
     return history, told
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_keyspace_is_linearizable_and_watches_agree_under_partitions(seed):
     history, told = await history_of(seed)

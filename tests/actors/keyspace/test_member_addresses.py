@@ -87,6 +87,7 @@ async def test_separate_client_address_stays_when_raft_moves(at, client, raft_po
         await b.put()
 
 
+@pytest.mark.release
 async def test_no_write_is_forwarded_to_another_cluster_at_the_old_address(at):
     async with leader_and_follower(at) as (a, b), AsyncExitStack() as stack:
         await a.raft.move_node(A, at["new"])

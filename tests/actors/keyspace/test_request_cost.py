@@ -90,6 +90,7 @@ def test_transaction_of_too_many_parts_is_rejected_before_it_is_checked():
         check_parts(nested(nested(reading(SORTED, 40), 40), 40), OF_CLIENTS)
 
 
+@pytest.mark.slow
 def test_transaction_yields_between_its_ranges_with_the_same_result():
     command = encode_request(TxnRequest(compare=[EXISTS] * 3, success=[*reading(SORTED, 4).success, PUT]))
     assert list(filled()._apply_steps(1, command)).count(15_000) == 7

@@ -338,6 +338,7 @@ async def test_lagging_kv_follower_times_out_writes_but_still_renews_leases():
 # --- long-lived streams --------------------------------------------------------------------------
 
 
+@pytest.mark.release
 @pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize("count", [105, pytest.param(1_000, marks=pytest.mark.slow)])
 async def test_watches_do_not_use_up_the_streams_of_a_connection(count):

@@ -7,7 +7,7 @@ import pytest
 
 from support.seeding import SEED
 
-pytestmark = [pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.once, pytest.mark.release]
 
 SECONDS = 20
 

@@ -170,7 +170,7 @@ def is_ready(node, name="readiness"):
     return node.health.get(name) is ServingStatus.SERVING
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.parametrize("lacks", ["entries", "snapshot", "disk"])
 async def test_restarted_node_is_not_ready_and_a_drain_warns_until_it_has_caught_up(tmp_path, caplog, lacks):
@@ -216,7 +216,7 @@ async def test_learner_serves_but_is_ready_only_after_its_promotion(tmp_path):
         await until(lambda: is_ready(node))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while_it_replays_the_log(
     tmp_path, caplog, monkeypatch
 ):

@@ -303,7 +303,7 @@ def notices(socket_folder, monkeypatch):
         yield lambda: line.recv(4_096).decode().split("\n")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "arguments",
     [

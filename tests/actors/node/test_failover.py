@@ -14,7 +14,12 @@ from support import failover_bank
 from support.etcd_server import etcd
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.once, pytest.mark.posix("nodes are stopped by signals")]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.release,
+    pytest.mark.once,
+    pytest.mark.posix("nodes are stopped by signals"),
+]
 
 ACCOUNTS = [str(number) for number in range(20)]
 

@@ -16,7 +16,7 @@ from orbit_net._actors.sharded.keyspace.server import Retention
 from orbit_net.actors import Actor
 from orbit_net.node import NodeConfig, OrbitNode
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.cpython]
+pytestmark = [pytest.mark.anyio, pytest.mark.release, pytest.mark.cpython]
 
 HISTORY = 60
 """Revisions. Each call writes three: the actor's owner, its record, and the release."""

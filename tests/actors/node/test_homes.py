@@ -348,7 +348,7 @@ async def test_node_rejects_a_prepare_for_an_actor_stored_on_another_node(tmp_pa
 # --- moving ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_member_can_be_removed_only_by_moving_its_transactional_state(tmp_path):
     async with running(tmp_path, RAFT) as nodes:
         await nodes.ready("abc")
@@ -407,6 +407,7 @@ async def test_2pc_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsy
         assert await nodes.balances("b") == FILLED
 
 
+@pytest.mark.release
 @slow
 async def test_removed_node_that_keeps_running_is_no_successor_and_its_old_states_are_not_restored(tmp_path):
     async with running(tmp_path) as nodes:
@@ -439,6 +440,7 @@ async def test_in_doubt_transaction_fails_backup_and_member_removal_and_the_node
         assert set(await nodes.balances("a")) == {INITIAL}
 
 
+@pytest.mark.slow
 async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credentials(tmp_path, monkeypatch):
     async with running(tmp_path, '[security]\nsecrets = ["0123456789abcdef"]\ntrust_loopback = true\n') as nodes:
         await nodes.ready("ab")
@@ -460,6 +462,7 @@ async def test_rpcs_that_move_or_back_up_2pc_state_need_operator_or_node_credent
                 assert refused.value.status is Status.PERMISSION_DENIED
 
 
+@pytest.mark.release
 @slow
 async def test_node_removed_from_raft_stays_authorized_until_it_hands_over_its_2pc_shards(tmp_path):
     async with running(tmp_path, RAFT + '[security]\nsecrets = ["0123456789abcdef"]\ntrust_loopback = true\n') as nodes:
@@ -513,6 +516,7 @@ async def test_restored_cluster_assigns_no_shards_until_2pc_participants_are_reg
         assert await nodes.balances("d") == FILLED
 
 
+@pytest.mark.release
 @slow
 async def test_2pc_state_survives_a_restart_with_no_participants_registered(tmp_path):
     async with running(tmp_path) as nodes:
@@ -562,6 +566,7 @@ async def test_backup_keeps_the_idempotency_keys_beside_the_key_space(tmp_path):
         assert (await get(nodes, "c", b"before"))[0] == [b"v"]
 
 
+@pytest.mark.release
 @slow
 @pytest.mark.parametrize("command", ["backup", "snapshot save"])
 async def test_backup_restores_a_cluster_under_different_node_names(tmp_path, command):
@@ -586,6 +591,7 @@ async def test_backup_restores_a_cluster_under_different_node_names(tmp_path, co
                 await nodes.balances("d")
 
 
+@pytest.mark.release
 @slow
 async def test_fencing_token_grows_across_restores_and_force_new_cluster(tmp_path):
     async def token(name):

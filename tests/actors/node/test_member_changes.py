@@ -262,6 +262,7 @@ async def start_the_missing_voters(cluster):
         await cluster.wait_ready()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("anyio_backend", "procedure"),
     [
@@ -291,6 +292,7 @@ async def test_no_call_fails_while_each_voter_leads_and_each_node_restarts_after
         await cluster.check_addresses()
 
 
+@pytest.mark.release
 async def test_removed_node_is_added_again_by_a_leader_that_no_longer_has_its_address(running):
     async with running() as cluster:
         await cluster.join("d")
@@ -303,6 +305,7 @@ async def test_removed_node_is_added_again_by_a_leader_that_no_longer_has_its_ad
         assert NodeId("d") in cluster["a"].raft.get_cluster_nodes()
 
 
+@pytest.mark.release
 async def test_removed_node_keeps_its_lease_through_peers_that_have_all_moved(running):
     async with running() as cluster:
         for name in "bc":
@@ -318,6 +321,7 @@ async def test_removed_node_keeps_its_lease_through_peers_that_have_all_moved(ru
         assert cluster.leases() == leases
 
 
+@pytest.mark.release
 async def test_node_of_another_cluster_is_rejected_and_does_not_become_a_learner(running):
     async with running() as cluster:
         cluster.configure("d", alone=True)
@@ -329,6 +333,7 @@ async def test_node_of_another_cluster_is_rejected_and_does_not_become_a_learner
         await cluster.kill("d")
 
 
+@pytest.mark.release
 async def test_address_of_another_member_is_accepted_with_a_warning(running, caplog):
     async with running() as cluster:
         await cluster.stop("c")
@@ -339,6 +344,7 @@ async def test_address_of_another_member_is_accepted_with_a_warning(running, cap
         assert f"the members b, c have the same address {cluster.address('b')}" in caplog.text
 
 
+@pytest.mark.release
 async def test_peer_keeps_its_own_address_of_a_member_until_the_agreed_one_works(running):
     async with running() as cluster:
         cluster.ports["c"] = cluster._unused.pop()

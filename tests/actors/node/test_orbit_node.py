@@ -408,7 +408,7 @@ async def cluster(names, site, tmp_path):
         yield nodes, peers
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_mtls_cluster_serves_members_and_rejects_clients_without_certificates(site, tmp_path):
     with anyio.fail_after(HANG):
         async with cluster("ab", site, tmp_path) as (nodes, _):
@@ -437,7 +437,7 @@ async def test_mtls_cluster_serves_members_and_rejects_clients_without_certifica
             assert b.stage is Stage.SERVING
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_joining_node_becomes_ready_after_it_is_added_to_raft(site, tmp_path):
     with anyio.fail_after(HANG):
         async with cluster("ac", site, tmp_path) as (nodes, peers):

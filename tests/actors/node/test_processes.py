@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[3]
 PORT = 7300
 CALLERS = 64
 
-PAGE = (ROOT / "docs" / "tutorial" / "index.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "cluster" / "index.md").read_text("utf-8")
 FILE = re.search(r"^```toml\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)[1]
 """The configuration of the page, which is made that of another node by its name."""
 BUSY = """
@@ -133,7 +133,7 @@ async def leader(channel):
         await anyio.sleep(0.05)  # in another process: asking is the only way to know
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_three_process_cluster_loses_nothing_in_a_kill_and_a_rolling_restart(tmp_path):
     purses = ["ann", "ben", "cat", "dan", "eve"]
     with anyio.fail_after(2 * HANG):

@@ -139,7 +139,7 @@ async def use_own_keys(channel, chosen_id):
         await leases.lease_revoke(pb.LeaseRevokeRequest(id=lease))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("identity", ["secret", "certificate"])
 async def test_client_with_a_token_changes_its_own_keys_and_leases_but_not_the_clusters(identity, tmp_path, caplog):
     site = Site(tmp_path)
@@ -171,7 +171,7 @@ async def test_client_with_a_token_changes_its_own_keys_and_leases_but_not_the_c
     assert WARNING not in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_lease_of_a_node_that_is_not_protected_yet_is_protected_on_the_others(caplog):
     async with three_nodes(protected="a") as nodes, Channel(nodes[0].address, interceptors=[TOKEN]) as channel:
         registrations = (await KvStub(channel).range(NODES)).kvs
@@ -182,7 +182,7 @@ async def test_lease_of_a_node_that_is_not_protected_yet_is_protected_on_the_oth
     assert caplog.text.count(WARNING) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_only_an_operator_compacts_or_moves_the_leader_and_may_do_so_through_a_follower(monkeypatch):
     async with three_nodes() as nodes:
         follower = next(node for node in nodes if not node.raft.is_leader())
@@ -202,7 +202,7 @@ async def test_only_an_operator_compacts_or_moves_the_leader_and_may_do_so_throu
         await until(follower.raft.is_leader)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_removed_node_keeps_its_lease_to_hand_over_its_actors():
     async with three_nodes() as nodes:
         removed = next(node for node in nodes if not node.raft.is_leader())
@@ -215,7 +215,7 @@ async def test_removed_node_keeps_its_lease_to_hand_over_its_actors():
             assert await renew(channel, removed.directory._membership.incarnation.lease) == [30]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_new_node_registers_once_it_has_been_added():
     async with three_nodes() as nodes:
         [port] = free_ports(1)

@@ -17,7 +17,7 @@ from support.raftmembers import stand
 from support.settle import until
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.release]
 
 
 @dataclass

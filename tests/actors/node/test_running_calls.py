@@ -571,6 +571,7 @@ async def test_two_phase_commit_that_only_an_operator_has_used_does_not_change_t
         assert desk.results == ["2 1"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["etcd", "raft"])
 @pytest.mark.parametrize("denies", [False, True])
 async def test_peer_that_has_left_the_directory_waits_for_the_handlers_of_another(running, kind, denies):
@@ -600,6 +601,7 @@ async def test_peer_that_has_left_the_directory_waits_for_the_handlers_of_anothe
         assert desk.results == ["2 1"]
 
 
+@pytest.mark.release
 async def test_voters_that_stop_together_keep_the_quorum_for_a_running_handler(running):
     desk = Desk()
     async with running("abc", "raft", services=[desk], prepare=with_drain(handlers=30)) as cluster:

@@ -52,6 +52,7 @@ async def test_internal_error_of_the_leader_does_not_count_as_caught_up(running,
         assert await probe.leader_log() is None
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fault", ["half renewed", "missing"])
 async def test_running_node_uses_only_the_credentials_that_it_has_loaded(running, tmp_path, caplog, fault):
     site = Site(tmp_path)
@@ -87,6 +88,7 @@ class Page(Actor[Total]):
         self.state.views += self.unsaved
 
 
+@pytest.mark.release
 async def test_removed_node_saves_its_actors_and_is_denied_once_it_has_left(running):
     async with running("abc", "raft", prepare=secured()) as cluster:
         for node in cluster.values():

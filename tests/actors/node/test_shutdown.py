@@ -107,6 +107,7 @@ async def eventually(condition):
         await anyio.sleep(0.02)
 
 
+@pytest.mark.release
 async def test_nodes_stopping_together_keep_quorum_until_all_actors_have_saved(tmp_path):
     async with running("abc", tmp_path, **RAFT) as nodes:
         slow, *_ = await nodes.keys_on("a")
@@ -154,6 +155,7 @@ async def test_node_status_lists_a_long_running_actor_method(tmp_path):
         nodes.gate.set()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("while_down", [False, True])
 async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, caplog, while_down):
     async with running("abc", tmp_path, **RAFT) as nodes:
@@ -184,6 +186,7 @@ async def test_removed_member_takes_no_actors_until_it_is_added_again(tmp_path, 
         assert "c1" in [await nodes.add(key) for key in range(12, 30)]
 
 
+@pytest.mark.release
 async def test_draining_follower_applies_and_answers_a_write_that_it_forwards(tmp_path, monkeypatch):
     async def propose_late(route, request, there, propose=KeyspaceRoute.propose):
         if getattr(request, "key", None) == b"late":
@@ -219,6 +222,7 @@ class Stored(Actor[Count]):
         return self.state.calls
 
 
+@pytest.mark.release
 async def test_returning_node_gets_back_the_busy_actors_that_lose_nothing_by_moving(tmp_path, monkeypatch):
     monkeypatch.setattr(Nodes, "durable", [Stored])
     monkeypatch.setattr(rebalancer, "_INTERVAL", 0.1)
@@ -252,6 +256,7 @@ class Upgraded(Stored):
     upgrade_steps = {1: dict}  # noqa: RUF012 - a ClassVar of Actor
 
 
+@pytest.mark.release
 async def test_returning_node_gets_no_actors_of_a_class_whose_schema_differs(tmp_path, monkeypatch):
     monkeypatch.setattr(Nodes, "durable", [Versioned, Stored])
     monkeypatch.setattr(rebalancer, "_INTERVAL", 0.1)

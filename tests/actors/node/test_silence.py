@@ -205,6 +205,7 @@ async def test_idle_link_keeps_the_ping_policy_of_a_default_server():
         assert len(network.connects) == 1
 
 
+@pytest.mark.slow
 async def test_transfer_that_outlasts_the_keepalive_completes():
     async with linked_actor(SlowLink(0.2, 0.064), EAGER) as (network, actor):
         began = anyio.current_time()

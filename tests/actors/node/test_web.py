@@ -42,7 +42,7 @@ def test_web_settings_apply_unless_the_application_builds_its_own_server(monkeyp
         application.new_server("server", WebSettings())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_h11_is_imported_only_for_http1():
     program = "import sys, orbit_net.node as n, orbit_net.server as s; n.OrbitNode, s.Server([], web=True)"
     subprocess.run([sys.executable, "-c", f"{program}; assert 'h11' not in sys.modules"], check=True, timeout=HANG)

@@ -146,7 +146,7 @@ def test_actor_records_are_read_from_a_format_2_backup(tmp_path):
     assert [(one.actor, one.data, one.due) for one in backup.actors] == RECORDS
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_state_copy_preserves_actors_across_all_store_kinds(configure, capsys):
     files = [await configure(kind, kind) for kind in ("sqlite", "keyspace", "postgres", "etcd")]

@@ -99,7 +99,7 @@ async def test_state_store_timeout_means_not_applied_before_sql_commit_and_unkno
         assert (await reader.load("A/a") is not None) == is_applied
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_closing_the_state_store_fails_queued_commits_and_reports_the_running_one_as_unknown(
     tmp_path, monkeypatch
 ):

@@ -54,7 +54,7 @@ async def single(data=":memory:", classes=(Wallet,)):
         yield node
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_manual_state_edit_is_forwarded_by_a_node_that_lacks_the_actor_class(run, tmp_path, caplog):
     peers = {name: f"127.0.0.1:{port}" for name, port in zip("ab", free_ports(2), strict=True)}
     sections = {"peers": peers, "directory": {"kind": "raft"}, "environment": {}}

@@ -80,6 +80,7 @@ async def test_actor_listing_skips_tombstones_other_types_and_internal_records(l
         assert found == expected
 
 
+@pytest.mark.release
 @pytest.mark.slow(all_loops=True)
 async def test_key_listing_uses_constant_memory_and_resumes_after_a_failed_read(actor_cluster):
     class Generated(ScriptedStore):
@@ -156,7 +157,7 @@ async def fill(node, kind, actors):
             tasks.start_soon(commit, number * MAX_WRITES)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.parametrize("kind", ["memory", "sqlite", "keyspace", "etcd", "postgres"])

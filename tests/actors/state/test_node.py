@@ -51,6 +51,7 @@ def test_durable_actor_without_a_shared_store_is_rejected(sections, remedy):
         node.register(Wallet)
 
 
+@pytest.mark.slow
 async def test_state_survives_a_restart_and_is_not_abandoned_by_a_change_of_store(tmp_path):
     async with OrbitNode(config_of(tmp_path)) as node:
         node.register(Counter)

@@ -113,6 +113,7 @@ async def test_broken_connection_makes_a_write_unknown_only_during_commit(
             assert await store.commit([Write("A/a", int(is_applied), 0, b"2")])  # no lock is left behind
 
 
+@pytest.mark.release
 async def test_store_reconnects_after_a_crash_of_the_server(postgres_server):
     async with on(postgres_server.url("postgres")) as store:
         await store.commit([Write("A/a", 0, 0, b"1")])
@@ -295,6 +296,7 @@ async def test_read_only_primary_fails_to_connect_only_if_read_write_is_required
             await store.prepare()
 
 
+@pytest.mark.release
 async def test_postgres_standby_is_used_only_after_its_promotion(caplog):
     with replicated() as (primary, standby):
         async with on(primary.url("postgres", host=f"127.0.0.1:{standby.port},127.0.0.1")) as store:
@@ -309,6 +311,7 @@ async def test_postgres_standby_is_used_only_after_its_promotion(caplog):
     assert "= off" not in caplog.text
 
 
+@pytest.mark.release
 def test_postgres_failover_applies_each_acknowledged_operation_once():
     if missing := missing_postgres():
         pytest.skip(f"no {missing}")

@@ -86,6 +86,7 @@ async def end_wait(sql, function):
     await until(lambda: sql(waiting))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("function", ["pg_cancel_backend", "pg_terminate_backend"])
 async def test_record_of_an_unconfirmed_commit_is_read_only_once_the_standby_has_it(servers, primary, port, function):
     async def expect_failure(request):
@@ -142,6 +143,7 @@ async def test_confirmation_is_not_skipped_while_all_rows_are_locked(primary):
         assert (await eventually(lambda: other.load("A/a"))).data == b"1"
 
 
+@pytest.mark.release
 async def test_retry_is_not_acknowledged_from_a_receipt_that_a_failover_loses():
     def wallet(**options):
         return node.actors.actor(Wallet, "ann", **options)
@@ -236,6 +238,7 @@ async def test_idle_backend_behind_a_black_hole_is_terminated_before_it_is_repla
                 await until(lambda: len(after := sql(backends)) == 1 and after != before)
 
 
+@pytest.mark.release
 async def test_connection_is_not_replaced_while_its_backend_waits_and_cannot_be_terminated(servers, primary):
     database = primary.new_database()
     with operator(primary) as sql:

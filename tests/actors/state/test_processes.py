@@ -8,7 +8,7 @@ import pytest
 from support.etcd_server import free_ports
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.slow, pytest.mark.once]
+pytestmark = [pytest.mark.release, pytest.mark.once]
 
 BANK = """
 import sys

@@ -227,6 +227,7 @@ async def test_migration_is_void_if_another_class_has_started_since_its_first_pa
     assert raised.value.status is Status.ABORTED
 
 
+@pytest.mark.release
 async def test_migration_is_rejected_while_a_peer_runs_the_old_class(cli, tmp_path):
     a, b = (OrbitNode(NodeConfig.load(one, environment={})) for one in configure(tmp_path, "ab", "raft"))
     a.register(WIDER)

@@ -407,6 +407,7 @@ async def test_state_store_rollback_is_reported_even_if_the_actor_saves_again_fi
         assert "Wallet/ann had version 2" in health(node).warnings()[0]
 
 
+@pytest.mark.release
 @one_loop
 async def test_node_warns_when_postgres_restarts_without_its_last_commit(tmp_path):
     with postgres(fsync="off") as server:
@@ -487,6 +488,7 @@ async def test_node_stops_although_the_record_of_its_last_save_hangs(stores, mon
 # --- health ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.release
 @one_loop
 async def test_state_store_outage_shows_in_status_and_only_a_long_one_fails_readiness(tmp_path, capsys, monkeypatch):
     async def status(*options):

@@ -21,7 +21,7 @@ from support.state_stores import new_namespace
 from support.tcp_link import tcp_link
 from support.timeouts import HANG
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.release]
 
 KEYS = range(24)
 

@@ -206,7 +206,7 @@ print("ended")
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
 def test_program_that_closes_nothing_exits_with_only_resource_warnings(loop):
     done = subprocess.run(

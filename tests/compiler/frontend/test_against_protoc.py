@@ -51,11 +51,13 @@ def test_repository_protos_compile_to_the_same_descriptors_as_with_protoc(peer, 
     assert compare_folder(peer, ROOT / folder, SITE, ROOT / "protos") >= at_least
 
 
+@pytest.mark.release
 def test_installed_protos_compile_to_the_same_descriptors_as_with_protoc(peer):
     """Among them are googleapis-common-protos and protobuf's own files."""
     assert compare_folder(peer, SITE) >= 70
 
 
+@pytest.mark.release
 def test_conformance_protos_compile_to_the_same_descriptors_as_with_protoc(peer, monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "scripts")
     from conformance.runner import Unavailable, find
@@ -85,6 +87,7 @@ def mutated(source, random):
     return "".join(pieces)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["two", "three", "e2023", "e2024"])
 def test_mutated_protos_get_the_same_verdict_as_from_protoc(peer, tmp_path, name):
     source, random, verdicts = (SAMPLES / f"{name}.proto").read_text("utf-8"), Random(f"{SEED} {name}"), set()

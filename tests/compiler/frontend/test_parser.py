@@ -99,6 +99,7 @@ def test_proto_parser_rejects_an_oversized_or_too_deeply_nested_option_value(rea
     assert re.search("nested more than 64|expected an integer", text)
 
 
+@pytest.mark.slow
 def test_chain_of_1200_imports_compiles(read, tmp_path):
     for number in range(1200):
         (tmp_path / f"{number}.proto").write_text(f'import "{number + 1}.proto";' * (number < 1199))

@@ -118,6 +118,7 @@ def test_adversarial_names_generate_import_and_agree_with_google_protobuf(seed, 
         generated.forget()
 
 
+@pytest.mark.release
 def test_code_for_adversarial_names_passes_strict_mypy(tmp_path):
     for seed in (1, 9, 14, 22, 23, 26, 39):
         Generated(Api(seed).files, tmp_path, f"sample{seed}")

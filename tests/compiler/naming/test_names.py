@@ -301,7 +301,7 @@ names = st.lists(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=200)
 @given(names)
 def test_any_field_names_become_distinct_identifiers(found: list[str]) -> None:

@@ -42,6 +42,7 @@ def test_gen_finds_the_modules_and_honours_their_excludes(here, imported, config
     assert imported("shop").Item.parse(b"\n\0").price == imported("money").Money()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", ["v1", "v2"])
 def test_one_module_of_a_workspace_imports_from_the_others(here, config):
     here.add(PROTOS | CONFIGS[config])
@@ -116,7 +117,7 @@ service Shop {
 }"""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sources_buf_image_and_buf_generate_give_the_same_files(here):
     plugin = "{local: protoc-gen-orbit_net, out: by_buf, opt: [messages, out=by_buf], strategy: all}"
     here.add(

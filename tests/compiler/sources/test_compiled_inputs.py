@@ -79,7 +79,7 @@ def test_invalid_descriptor_is_rejected_and_nothing_is_written(here, file, style
     assert list(Path().iterdir()) == [Path("a.pb")]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_damaged_descriptor_set_gives_valid_python_or_a_compile_error(here):
     here.add(PROTOS | {"protos/legacy": (Path(__file__).parents[1] / "user/protos/legacy.proto").read_text("utf-8")})
     Path("protos/legacy").rename("protos/legacy.proto")
@@ -104,6 +104,7 @@ async def _reflect(here, services):
         return await anyio.to_thread.run_sync(here.gen, "--plaintext", f"--reflect={address}")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_codegen_from_server_reflection_matches_codegen_from_proto_sources(here):
     here.add(PROTOS)

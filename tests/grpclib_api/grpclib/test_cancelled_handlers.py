@@ -81,6 +81,7 @@ async def test_server_close_cancels_a_handler_that_has_already_responded(plugin)
         await ended.wait()
 
 
+@pytest.mark.slow
 async def test_server_close_without_wait_closed_leaves_no_tasks(plugin):
     before = {task.id for task in anyio.get_running_tasks()}
     server = Server([relay(plugin, None)])

@@ -32,7 +32,7 @@ def run(code, cwd=None):
     return done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 def test_unedited_programs_behave_as_on_grpclib(generated, site):
     output = run(

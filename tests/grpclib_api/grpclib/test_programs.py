@@ -114,7 +114,7 @@ async def greet(port):
         return (await RelayStub(channel).Say(Note(text="you"))).text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_grpclib_projects_test_suite_passes_with_only_its_imports_changed(write, environment):
     pytest.importorskip("pytest_asyncio")
     tests = write("relay_tests.py")

@@ -113,6 +113,7 @@ async def test_cancelled_recv_initial_metadata_can_be_repeated(every):
     await every(scenario)
 
 
+@pytest.mark.slow
 async def test_cancelled_client_recv_message_loses_no_message(every):
     async def scenario(knife, stub):
         async with stub.chat() as call:

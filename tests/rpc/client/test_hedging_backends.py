@@ -149,7 +149,7 @@ class TestInVirtualTime:
             await anyio.sleep(1)  # answers that are under way arrive
             return seconds, channel.hedging
 
-    @pytest.mark.slow
+    @pytest.mark.release
     async def test_hedging_keeps_p99_near_twice_the_median_with_a_stalled_backend(self):
         """The 99th percentile is about twice the median, and every second completion is told of.
 
@@ -167,7 +167,7 @@ class TestInVirtualTime:
         assert len(completed) == CALLS
         assert completed.total() - CALLS == tally.duplicates
 
-    @pytest.mark.slow
+    @pytest.mark.release
     async def test_hedging_stats_count_every_duplicate_completion(self):
         random = Random(SEED + 1)
         services = [Backend(lambda: random.uniform(0.005, 0.015)) for _ in range(3)]
@@ -178,7 +178,7 @@ class TestInVirtualTime:
         assert sum(service.begun for service in services) == CALLS // 2 + tally.hedges
         print(f"seed {SEED + 1}: {tally!r}")
 
-    @pytest.mark.slow
+    @pytest.mark.release
     async def test_hedged_calls_end_without_leaks_under_random_faults(self):
         """Slow, failing and refusing servers, lost connections, deadlines, callers that leave: every call ends, and
         nothing is left of any.

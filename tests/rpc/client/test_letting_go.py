@@ -264,6 +264,7 @@ async def test_call_that_is_dropped_after_its_first_reply_continues_for_30_secon
         await assert_no_leaks(server, channel)
 
 
+@pytest.mark.slow
 async def test_dropped_call_whose_response_never_ends_is_cancelled_after_ten_seconds():
     feed = Feed(interval=0.05)
     async with in_memory(feed, hang=100) as (server, channel, stub):

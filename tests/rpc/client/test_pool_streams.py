@@ -222,6 +222,7 @@ async def test_pool_runs_all_calls_on_an_endpoint_with_several_addresses(balanci
                 await calls.running(9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 async def test_no_call_waits_while_the_pool_has_a_free_stream(seed):
     random, wanted, number = Random(seed), set(), 0

@@ -261,7 +261,7 @@ def test_encoding_the_wrong_message_class_names_both_classes():
         CODEC.encode(second(), first)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.data())
 @settings(max_examples=100)
 def test_encoding_two_members_of_a_oneof_is_rejected_with_the_path(data):

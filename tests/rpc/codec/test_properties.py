@@ -82,7 +82,7 @@ long = st.one_of(part, st.integers(315_575_999_999, 315_576_000_001), st.just(2*
 sign = st.sampled_from([-1, 1])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=300)
 @given(long, st.one_of(part, st.integers(0, 10**9)), sign, sign)
 def test_any_duration_is_forwarded_unchanged_and_invalid_ones_raise_on_use(
@@ -116,6 +116,7 @@ def test_mutated_message_decodes_like_google_protobuf_or_raises_decode_error(nam
     check(damaged, cls, theirs)
 
 
+@pytest.mark.slow
 @classes
 @few
 @given(st.binary(max_size=40))

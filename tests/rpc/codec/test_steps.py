@@ -27,6 +27,7 @@ main(sys.argv[1], int(sys.argv[3]), 20)
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("kind", "piece"),
     [

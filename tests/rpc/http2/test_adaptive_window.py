@@ -74,7 +74,7 @@ async def test_concurrent_large_replies_share_the_link(virtual_time, adaptive):
         assert await timed(concurrently(16, unary_down, stub, 16 * MB)) < 16 * MB / link.rate + 2 * link.rtt
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_transfers_in_both_directions_fill_the_link(virtual_time):
     link = SlowLink(0.1, 100, queue=0.3)
     async with linked(link, Bulk()) as (_, _, stub), anyio.create_task_group() as tasks:
@@ -117,7 +117,7 @@ async def test_paused_streams_neither_slow_another_nor_grow_with_it(virtual_time
         assert max(service.sent[:20]) <= WINDOW + QUEUED
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("reads", "bound"), [(1, 24 * 2**20), (8, 88 * 2**20)], ids=["at once", "after growing"])
 async def test_streams_that_pause_on_a_warm_connection_stay_within_the_bound_and_resume(virtual_time, reads, bound):
     async with linked(SlowLink(0.1, 1_000), service := Bulk()) as (_, _, stub), AsyncExitStack() as stack:
@@ -134,7 +134,7 @@ async def test_streams_that_pause_on_a_warm_connection_stay_within_the_bound_and
             assert len([1 async for _ in call]) == 8 * MB // PIECE - reads
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_reader_that_slows_down_shows_progress_while_its_window_shrinks(virtual_time):
     settings = ServerSettings(patience=PeerTimeoutSettings(stall=60))
     async with linked(SlowLink(0.1, 20), Bulk(), settings=settings) as (_, _, stub):

@@ -56,7 +56,7 @@ def bomb(encoding, size):
     return first + second * (size // MIB - 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.binary(max_size=300), st.integers(1, 400), st.sampled_from(ENCODINGS))
 @fuzz(300)
 def test_any_message_round_trips_through_compression(data, times, encoding):
@@ -76,7 +76,7 @@ def test_small_or_incompressible_messages_stay_uncompressed(encoding):
     assert type(compress(b"a" * 64, encoding)) is CompressedMessage
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.binary(max_size=200), st.sampled_from([*ENCODINGS, "zstd", None]), st.integers(0, 300))
 @fuzz(500)
 def test_decompressing_arbitrary_bytes_raises_only_message_error(data, encoding, limit):
@@ -84,7 +84,7 @@ def test_decompressing_arbitrary_bytes_raises_only_message_error(data, encoding,
     assert result in FAULTS or len(result) <= limit
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.binary(min_size=1, max_size=300), st.data(), st.sampled_from(ENCODINGS))
 @fuzz(300)
 def test_corrupted_compressed_byte_gives_the_original_or_message_error(data, draw, encoding):

@@ -34,7 +34,7 @@ def cut(data, points):
     return [data[start:end] for start, end in itertools.pairwise(edges) if end > start]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.lists(st.one_of(st.binary(max_size=30), st.integers(900, 5_000).map(bytes)), max_size=8),
     st.lists(st.integers(0, 10**6), max_size=12),

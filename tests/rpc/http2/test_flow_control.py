@@ -139,7 +139,7 @@ def test_released_stream_returns_unread_bytes_to_the_connection_window(end, pump
         assert_even(pair)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_twenty_thousand_unread_requests_do_not_exhaust_the_connection_window():
     """Requests whose handlers never look at them cost no window (grpclib stalls after some 13,000)."""
     pair = Pair(client=SMALL, server=SMALL)
@@ -289,7 +289,7 @@ def test_returning_excess_credit_does_not_enlarge_the_window():
     assert window.available + window.owed == window.size
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.integers(64, MAX_WINDOW),
     st.lists(st.tuples(st.sampled_from(["charge", "credit", "lend"]), st.integers(0, 2**32)), max_size=40),

@@ -117,7 +117,7 @@ def test_arbitrary_bytes_after_handshake_give_the_same_events_however_chunked(si
     assert run(side, data, cut) == run(side, data, None)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), cut=CUTS)
 @fuzz(400)
@@ -126,7 +126,7 @@ def test_arbitrary_frames_give_the_same_events_however_chunked(side, frames, cut
     assert run(side, data, cut) == run(side, data, None)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("side", ["client", "server"])
 @given(frames=st.lists(LIKELY_FRAME, max_size=25), seed=st.integers(0, 2**32))
 @fuzz(300)
@@ -235,7 +235,7 @@ def mutate(data, random):
     return bytes(changed)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("side", ["client", "server"])
 def test_mutated_traffic_gives_the_same_events_however_chunked(side, seed):

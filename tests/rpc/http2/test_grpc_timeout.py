@@ -11,7 +11,7 @@ from orbit_net._rpc.http2.grpc_timeout import decode_timeout, encode_timeout
 from support.wirefuzz import fuzz
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.floats(min_value=1e-9, max_value=99_999_999 * 3_600, allow_nan=False))
 @example(0.01)
 @example(99_999.999)

@@ -273,6 +273,7 @@ def test_rapid_reset_limit_applies_even_to_calls_with_a_grpc_timeout(timeout, ha
     assert "streams were reset (FloodLimits.resets)" in str(failure)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["error", "timeout"])
 def test_window_updates_of_calls_that_get_no_data_trip_no_flood_limit(end):
     """grpcio grants credit for a response before it knows that there is none."""

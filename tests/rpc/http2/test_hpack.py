@@ -41,7 +41,7 @@ def test_repeated_header_template_encodes_to_one_byte_per_field():
         assert decoder.decode(block, raw=True) == list(mine.fields)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("size", "times"), [(10, 2_000), (200, 1_000), (900, 500), (5_000, 100)])
 def test_header_templates_encode_correctly_when_the_hpack_table_is_full(size, times):
     random = Random(size)
@@ -70,7 +70,7 @@ def test_encoder_stops_inserting_when_the_hpack_table_is_full():
     assert list(decoder.header_table.dynamic_entries) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hpack_encoding_stays_correct_across_random_table_size_changes():
     """The peer may change SETTINGS_HEADER_TABLE_SIZE at any time, to 0 and back (RFC 7541 §4.2, §6.3)."""
     random = Random(11)

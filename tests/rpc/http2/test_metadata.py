@@ -39,7 +39,7 @@ PAIRS = st.lists(
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(PAIRS)
 @fuzz(200)
 def test_metadata_arrives_as_it_was_given(pairs):
@@ -50,7 +50,7 @@ def test_metadata_arrives_as_it_was_given(pairs):
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN, "grpc-timeout", "grpc-x"])), st.one_of(TEXT, st.binary())
 )
@@ -67,7 +67,7 @@ def test_metadata_pair_is_rejected_or_encodes_to_a_valid_http2_field(key, value)
         assert block.content_length is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.lists(st.tuples(st.one_of(KEYS, st.sampled_from([*RESERVED, *FORBIDDEN])), TEXT), max_size=8))
 @fuzz(200)
 def test_received_metadata_can_always_be_forwarded(pairs):
@@ -207,7 +207,7 @@ def test_binary_metadata_round_trips_as_unpadded_base64(value):
     assert decode_binary(encoded) == decode_binary(b64encode(value)) == value
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.binary(max_size=60))
 @example(b"=")
 @example(b"====")
@@ -217,7 +217,7 @@ def test_decoding_arbitrary_binary_metadata_raises_only_value_error(value):
         assert isinstance(decode_binary(value), bytes)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.lists(st.tuples(st.binary(max_size=12), st.binary(max_size=20)), max_size=5))
 @fuzz(200)
 def test_decoding_arbitrary_metadata_fields_raises_only_value_error(fields):
@@ -256,7 +256,7 @@ def test_a_status_message_is_percent_encoded(text, encoded):
     assert decode_message(sent) == text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.text(max_size=80) | st.text(" %a\n", max_size=8))
 @fuzz(300)
 def test_any_status_message_round_trips_through_percent_encoding(text):
@@ -267,6 +267,7 @@ def test_any_status_message_round_trips_through_percent_encoding(text):
     assert decode_message(sent) == text
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(min_codepoint=0xD800, max_codepoint=0xDFFF, categories=["Cs"]), max_size=5))
 @fuzz(30)
 def test_lone_surrogates_in_a_status_message_become_question_marks(text):
@@ -300,6 +301,7 @@ def test_decoding_arbitrary_grpc_message_header_bytes_never_raises(value):
     assert isinstance(decode_message(value), str)
 
 
+@pytest.mark.release
 @given(st.text(max_size=40) | st.text(" %=a\0\n", max_size=8))
 @fuzz(100)
 def test_status_message_is_encoded_as_by_a_rule_for_each_byte(text):
@@ -307,6 +309,7 @@ def test_status_message_is_encoded_as_by_a_rule_for_each_byte(text):
     assert encode_message(text) == plain
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([b"%", b"=", b"3", b"d", b"D", b"z", b"_", b" ", b"\r", b"\n", b"\xc3"]), max_size=12))
 @fuzz(200)
 def test_status_message_is_decoded_as_by_a_rule_for_each_escape(pieces):

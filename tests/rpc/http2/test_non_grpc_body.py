@@ -59,7 +59,7 @@ def test_grpc_content_type_allows_only_plus_or_semicolon_suffixes(content_type, 
     assert is_grpc(content_type) is grpc
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.sampled_from([b"application/grpc", b"application/grpc+proto", b"text/plain", b"application/grpc-web"]),
     st.lists(st.booleans(), min_size=22, max_size=22),
@@ -75,7 +75,7 @@ def test_media_types_compare_without_case(media_type, upper, blank, parameters):
     assert is_grpc(blank + mixed + parameters + blank) is is_grpc(media_type)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(STATUSES, TYPES, st.binary(max_size=3_000), st.sampled_from([None, 1, 7, 500]), st.booleans())
 @fuzz(300)
 def test_non_grpc_body_fails_the_stream_with_the_mapped_http_status(status, content_type, body, chunk, trailers):
@@ -94,7 +94,7 @@ def test_non_grpc_body_fails_the_stream_with_the_mapped_http_status(status, cont
     assert client.window.available + client.window.owed == client.window.size + client.window.lent
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(TYPES, STATUSES, st.binary(max_size=1_000), st.integers(1, 16), st.sampled_from([None, 1, 50]))
 @fuzz(200)
 def test_grpc_status_in_trailers_is_delivered_despite_a_non_grpc_body(content_type, status, body, number, chunk):

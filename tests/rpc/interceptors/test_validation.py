@@ -189,6 +189,7 @@ async def test_own_services_of_a_node_need_no_exemption():
         assert all(one.request_type.__module__.startswith("orbit_net.") for one in node.server._handlers.values())
 
 
+@pytest.mark.release
 def test_documented_example_works_and_gen_notes_the_interceptor_once(tmp_path, monkeypatch, capsys):
     page = (Path(__file__).parents[3] / "docs/grpc/interceptors.md").read_text("utf-8")
     section = page.partition("\n## Validation\n")[2]

@@ -168,6 +168,7 @@ async def test_spaced_calls_keep_their_share_beside_a_host_that_polls():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.release
 async def test_probes_are_rare_and_short_under_overload():
     async with warmed_up(unshared, 0.04) as (_, call):
         stalls = await stalls_during(offer(partial(call, timeout=1), 50, 10))

@@ -103,6 +103,7 @@ async def test_batch_client_without_deadlines_does_not_starve_another_connection
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["before an await", "after an await", "pool"])
 async def test_flooding_connection_is_shed_and_a_modest_one_is_not(kind):
     pool = anyio.Semaphore(2)
@@ -303,6 +304,7 @@ async def test_calls_that_expire_in_one_pause_of_the_host_shed_no_later_ones():
     assert statuses == {Status.OK: 40}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("work", "number"), [(before_await, 27), (after_await, 15)])
 async def test_closed_loop_whose_queue_never_empties_is_served_in_full_after_an_overload(work, number):
     """The callers wait longer than is permitted under overload, and at once replace each call that is shed."""
@@ -332,6 +334,7 @@ async def test_burst_that_fits_succeeds_soon_after_an_overload(work):
         assert await burst(partial(call, work, timeout=1), 45) == {Status.OK: 45}
 
 
+@pytest.mark.release
 async def test_goodput_holds_if_handlers_wait_for_most_of_their_timeout_after_computing():
     async def work():
         compute(COST)
@@ -342,6 +345,7 @@ async def test_goodput_holds_if_handlers_wait_for_most_of_their_timeout_after_co
     assert statuses[Status.OK] > 0.85 * 10 / COST
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["loop", "pool"])
 async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_of_their_connection(kind):
     """With 100 streams the server's queue is half a second long, and the rest of the backlog is in the client."""
@@ -358,6 +362,7 @@ async def test_goodput_holds_if_calls_spend_their_timeout_waiting_for_a_stream_o
     assert statuses[Status.OK] > 0.8 * 4 / cost
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("connections", "query", "cost"), [(4, 0.05, 0.02), (1, 0.05, 0.02), (1, 0.02, 0.005)])
 async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connections, query, cost):
     """The last case is the hardest: most of the backlog is in the client, so the timeouts that arrive vary widely."""
@@ -373,6 +378,7 @@ async def test_goodput_holds_if_handlers_compute_after_a_longer_await(connection
     assert statuses[Status.OK] > 0.7 * 12 / cost
 
 
+@pytest.mark.release
 async def test_goodput_holds_if_clients_cancel_before_the_deadline_that_the_server_knows():
     """A client's timer has also run while its request was on the network."""
     served = []

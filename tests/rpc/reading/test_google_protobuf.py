@@ -28,6 +28,7 @@ anyio.run(main)
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("implementation", "mode", "fewest", "most"),
     [("upb", "auto", 1, 1), ("python", "always", 30, 10_000), ("python", "off", 2, 10_000)],

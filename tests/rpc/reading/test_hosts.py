@@ -69,13 +69,13 @@ anyio.run(main)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("loop", ["asyncio", "trio"])
 def test_async_calls_of_any_size_start_no_thread_and_do_not_switch_the_collector(loop):
     assert output_of(CALLS, loop) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(find_spec("gevent") is None, reason="not applicable: gevent is not installed")
 def test_large_message_arrives_if_gevent_patches_after_the_import():
     assert output_of(LATE_GEVENT, warnings="ignore") == ["20000"]

@@ -241,6 +241,7 @@ async def test_web_handler_can_drain_or_close_its_server(transport, grace):
         await until(lambda: server._closed)
 
 
+@pytest.mark.slow
 async def test_grpclib_handler_can_close_its_server_and_wait(how, monkeypatch):
     monkeypatch.setattr("orbit_net._rpc.server.server.Caller", partial(Caller, grace=0.02))
 

@@ -222,6 +222,7 @@ async def test_handler_can_repeat_a_cancelled_receive_of_a_unary_request():
     await disturb(scenario, least=0)
 
 
+@pytest.mark.slow
 async def test_cancelled_handler_receive_loses_no_streamed_message():
     async def scenario(knife, stub):
         async with stub.chat() as call:

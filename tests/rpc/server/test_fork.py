@@ -6,7 +6,7 @@ import pytest
 
 from support.programs import output_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")]
+pytestmark = [pytest.mark.release, pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")]
 
 HEAD = """
 import multiprocessing, os, signal, socket, sys, threading

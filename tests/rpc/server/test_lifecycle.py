@@ -248,7 +248,7 @@ anyio.run(main, backend=sys.argv[1])
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_stop_on_signals_exits_the_process_with_status_zero(number, anyio_backend):
     with subprocess.Popen(

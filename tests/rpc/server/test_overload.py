@@ -79,7 +79,7 @@ def leaves_gaps(work, backend):
     return work == b"await first" and backend == "trio"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @virtual
 @pytest.mark.parametrize("load", [2, pytest.param(5, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(

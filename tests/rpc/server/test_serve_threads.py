@@ -97,6 +97,7 @@ async def test_threads_serve_a_unix_socket_and_remove_its_file(socket_folder):
     assert not (socket_folder / "s").exists()
 
 
+@pytest.mark.release
 async def test_sigterm_lets_the_calls_of_all_threads_finish(anyio_backend):
     with program(anyio_backend) as (process, target):
         async with unary_calls(target, 12):
@@ -105,6 +106,7 @@ async def test_sigterm_lets_the_calls_of_all_threads_finish(anyio_backend):
         assert ended(process)[:2] == (0, "end")
 
 
+@pytest.mark.release
 async def test_second_signal_stops_the_threads_without_waiting_for_calls(anyio_backend):
     with program(anyio_backend) as (process, target):
         async with Channel(target, codec=RawCodec()) as channel, EchoStub(channel).chat(timeout=HANG) as call:
@@ -119,6 +121,7 @@ async def test_second_signal_stops_the_threads_without_waiting_for_calls(anyio_b
         assert ended(process)[:2] == (0, "end")
 
 
+@pytest.mark.release
 async def test_sighup_replaces_the_threads_without_failing_a_call(anyio_backend):
     with program(anyio_backend) as (process, target):
         answers, before = [], set()
@@ -138,6 +141,7 @@ async def test_sighup_replaces_the_threads_without_failing_a_call(anyio_backend)
         assert ended(process)[:2] == (0, "end")
 
 
+@pytest.mark.release
 async def test_blocked_thread_keeps_neither_new_clients_waiting_nor_the_process_running(anyio_backend):
     with program(anyio_backend, grace=0) as (process, target):
         async with Channel(target, codec=RawCodec()) as channel, anyio.create_task_group() as tasks:
@@ -338,6 +342,7 @@ async def test_number_for_threads_is_rejected():
         await serve_workers(new_server, "127.0.0.1:0", threads=4)
 
 
+@pytest.mark.release
 async def test_serve_command_runs_its_workers_as_threads(anyio_backend):
     options = ["--workers=2", "--threads", "--listen=127.0.0.1:0", f"--loop={anyio_backend}"]
     with started("-m", "orbit_net.cli", "serve", "support.thread_program:new_server", *options) as process:

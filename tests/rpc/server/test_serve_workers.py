@@ -47,7 +47,7 @@ def program(backend, *, broken="nowhere", address="127.0.0.1:0"):
         process.communicate()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_worker_keeps_serving_after_terminating_a_child(anyio_backend):
     with program(anyio_backend) as (_, target):
 
@@ -57,7 +57,7 @@ def test_worker_keeps_serving_after_terminating_a_child(anyio_backend):
         anyio.run(main, backend=anyio_backend)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_killed_worker_process_is_replaced_while_others_serve(anyio_backend):
     with program(anyio_backend) as (process, target):
 
@@ -75,7 +75,7 @@ def test_killed_worker_process_is_replaced_while_others_serve(anyio_backend):
         assert "SIGKILL; restarting" in log
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sigterm_lets_open_calls_finish_in_all_workers(anyio_backend):
     with program(anyio_backend) as (process, target):
 
@@ -131,7 +131,7 @@ def _until_drains(process):
     return next((True for line in process.stderr if "workers for up to 30 s" in line), False)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sighup_replaces_all_workers_without_losing_a_call(anyio_backend):
     with program(anyio_backend) as (process, target):
 

@@ -85,7 +85,7 @@ def ended(process):
     return process.returncode, output.split(), errors
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
 def test_serve_exits_cleanly_on_signal_and_restores_signal_handlers(program, number, start):
@@ -94,7 +94,7 @@ def test_serve_exits_cleanly_on_signal_and_restores_signal_handlers(program, num
     assert ended(process) == (0, ["restored", "end"], "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("start", [RUN, NATIVE], ids=["anyio", "native"])
 @pytest.mark.parametrize("handler", ["signal.SIG_IGN", "signal.SIG_DFL", "lambda *_: None"])
 def test_sigterm_drains_whatever_the_handler_of_sigint(program, anyio_backend, handler, start):
@@ -114,7 +114,7 @@ with asyncio.Runner() as runner:
 UNTIL_COMPLETE = "loop = asyncio.new_event_loop(); loop.run_until_complete(main()); loop.close()"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.parametrize("start", [UNTIL_COMPLETE, WRAPPING_FACTORY], ids=["run_until_complete", "task factory"])
 def test_sigterm_drains_however_the_main_task_was_started(program, start):
@@ -146,14 +146,14 @@ async def call(target, seconds):
             return error
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_sigint_lets_open_calls_finish(program, anyio_backend):
     process, target = program()
     assert anyio.run(call_across, signal.SIGINT, process, target, backend=anyio_backend) == [b"0.2"]
     assert ended(process) == (0, ["restored", "end"], "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_second_signal_stops_the_server_without_waiting_for_calls(program, anyio_backend):
     process, target = program()
 
@@ -178,7 +178,7 @@ def test_second_signal_stops_the_server_without_waiting_for_calls(program, anyio
     assert process.wait(15) in (0, -signal.SIGTERM)  # a third one is the program's own
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "body", ["tasks.start_soon(server.serve, '127.0.0.1:0')", "await server.serve('127.0.0.1:0', signals=())"]
 )
@@ -192,7 +192,7 @@ def test_sigint_raises_keyboard_interrupt_when_serve_watches_no_signals(program,
     assert "KeyboardInterrupt" in errors
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_serve_in_a_child_task_watches_explicitly_named_signals(program):
     process, _ = program(
         "from functools import partial\n"
@@ -226,6 +226,7 @@ FLOOD = 20_000
 """More signals than a Unix socket has room for one-byte messages: Linux takes about 300, and macOS 8,192."""
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.posix("needs two signals that nothing else handles")
 async def test_signal_is_received_after_a_flood_of_others_has_filled_the_wakeup_socket():
@@ -248,6 +249,7 @@ async def test_cancelled_wait_leaves_the_signal_for_the_next_wait():
         assert await watch.wait() is SPARE_SIGNAL
 
 
+@pytest.mark.slow
 @pytest.mark.posix("needs a signal that nothing else handles, and SIGTERM")
 def test_sigterm_ends_serve_after_a_flood_of_signals_that_the_program_handles(anyio_backend):
     """A profiler's timer sends such a flood while a handler blocks the event loop."""
@@ -299,7 +301,7 @@ def test_serve_keeps_the_programs_own_sigint_handler(program):
     assert process.poll() is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_stop_on_signals_beside_serve_exits_cleanly(program):
     process, _ = program(
         "tasks.start_soon(stop_on_signals, server)\n"
@@ -311,7 +313,7 @@ def test_stop_on_signals_beside_serve_exits_cleanly(program):
     assert (status, output[-1], errors) == (0, "end", "")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_drains_a_server_with_an_endless_job_and_the_program_exits(program, anyio_backend, number):
     process, target = program("await server.serve('127.0.0.1:0', background=[anyio.sleep_forever])", NATIVE)

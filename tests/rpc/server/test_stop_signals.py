@@ -122,6 +122,7 @@ def serve(run, tmp_path, anyio_backend):
     return start
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(("start", "as_pid_1"), [(FOREVER, True), ("time.sleep(600)", False)])
 def test_sigterm_during_start_up_runs_the_cleanup(serve, mode, start, as_pid_1):
@@ -133,6 +134,7 @@ def test_sigterm_during_start_up_runs_the_cleanup(serve, mode, start, as_pid_1):
     assert program.output.count("<cleaned>") == count
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("mode", ["node", "server"])
 def test_sigterm_just_before_the_yield_and_its_duplicate_run_the_cleanup(serve, mode):
     program = serve(mode, start=f"{SIGNAL}; {SIGNAL}")
@@ -140,6 +142,7 @@ def test_sigterm_just_before_the_yield_and_its_duplicate_run_the_cleanup(serve, 
     assert "<cleaned>" in program.output
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("body", [FOREVER, "pass"])
 def test_sigterm_stops_a_start_up_inside_a_task_group(serve, body):
     start = f"async with anyio.create_task_group() as tasks: tasks.start_soon(anyio.sleep, 600); {SIGNAL}; {body}"
@@ -148,6 +151,7 @@ def test_sigterm_stops_a_start_up_inside_a_task_group(serve, body):
     assert "<cleaned>" in program.output
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("mode", "count"), [("server", 1), ("workers", 2)])
 def test_sigterm_ends_a_start_up_that_is_blocked_in_c(serve, mode, count):
     shorter = (
@@ -163,6 +167,7 @@ def test_sigterm_ends_a_start_up_that_is_blocked_in_c(serve, mode, count):
     assert program.status() == (0 if mode == "workers" else FORCED)
 
 
+@pytest.mark.release
 def test_sigterm_ends_pid_1_while_it_imports_the_application(serve):
     program = serve("node", importing="say('importing')\nwhile True: time.sleep(0.1)", as_pid_1=True)
     program.wait_for("<importing>")
@@ -170,6 +175,7 @@ def test_sigterm_ends_pid_1_while_it_imports_the_application(serve):
     assert program.status() == FORCED
 
 
+@pytest.mark.release
 def test_second_sigterm_ends_a_slow_cleanup_of_pid_1_that_was_starting(serve):
     program = serve("server", start=FOREVER, cleanup=FOREVER, as_pid_1=True)
     program.wait_for("<starting>")
@@ -180,6 +186,7 @@ def test_second_sigterm_ends_a_slow_cleanup_of_pid_1_that_was_starting(serve):
     assert "has not stopped" not in program.output
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("mode", "line"), [("node", "is ready"), ("server", "serving on")])
 def test_cleanup_of_pid_1_can_signal_its_own_process_group(serve, mode, line):
     setup = "os.setsid(); from orbit_net._base import termination; termination._DUPLICATE_WINDOW = 0"
@@ -190,6 +197,7 @@ def test_cleanup_of_pid_1_can_signal_its_own_process_group(serve, mode, line):
     assert "<cleaned>" in program.output
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("step", "first", "second"), [("start", "<blocking>", "<blocking>"), ("cleanup", "serving on", "<blocking>")]
 )
@@ -231,6 +239,7 @@ def prompt():
     program.wait_for("serving on")
 
 
+@pytest.mark.release
 def test_handler_that_the_lifespan_installs_is_kept(serve):
     program = serve("server", start="signal.signal(signal.SIGTERM, lambda *_: say('mine'))")
     program.wait_for("serving on")
@@ -238,6 +247,7 @@ def test_handler_that_the_lifespan_installs_is_kept(serve):
     program.wait_for("<mine>")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("as_pid_1", [False, True])
 def test_lifespan_finds_the_default_action(serve, as_pid_1):
     """Libraries decide by it whether to install a handler, and whether that one ends the process."""
@@ -276,6 +286,7 @@ HEALTHY = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # gevent does not support trio, and the others use no loop
 @pytest.mark.parametrize("name", HEALTHY)
 def test_application_that_changes_the_process_serves_and_stops(serve, name):
@@ -312,6 +323,7 @@ anyio.run(main, backend=sys.argv[1])
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("drain", "status"), [("await self.closed.wait()", 0), ("time.sleep(600)", FORCED)])
 def test_second_signal_ends_a_slow_or_blocked_drain(run, anyio_backend, drain, status):
     program = run("-c", STOP_ON_SIGNALS.format(drain=drain), anyio_backend)
@@ -320,6 +332,7 @@ def test_second_signal_ends_a_slow_or_blocked_drain(run, anyio_backend, drain, s
     assert program.status() == status
 
 
+@pytest.mark.release
 def test_duplicate_of_a_signal_does_not_end_a_blocked_drain(anyio_backend):
     drain = "time.sleep(2.5); await anyio.wait_all_tasks_blocked()"
     assert output_of(STOP_ON_SIGNALS.format(drain=drain), anyio_backend) == ["draining"]

@@ -52,6 +52,7 @@ assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.parametrize(
     "order", ["patch import", "import patch", "import call patch", "import call bare-fork patch", "patch import fork"]
@@ -65,6 +66,7 @@ def test_greenlets_make_calls_and_asyncio_still_runs(library, order):
         assert output_of(program, target, warnings="ignore") == ["50", "streamed", "both", "asyncio", "after"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("library", PATCH)
 @pytest.mark.parametrize("order", ["patch import", "import patch", "import call bare-fork patch"])
 def test_tls_works_with_a_patched_ssl_module(library, order, site):
@@ -104,6 +106,7 @@ server.stop(None).wait()
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("library", PATCH)
 def test_handler_and_callback_in_a_new_greenlet_may_block(library):
     assert output_of(PATCH[library] + SERVER, warnings="ignore") == ["one", "two", "callback"]
@@ -120,6 +123,7 @@ with memory_file(b"key") as path, open(path) as file:
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("library", PATCH)
 def test_pem_in_memory_can_be_read_to_its_end(library):
     assert output_of(PATCH[library] + PEM_IN_PIPE, warnings="ignore") == ["key"]
@@ -160,5 +164,6 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.release
 def test_server_under_eventlet_handles_sigterm_only_in_the_main_greenlet():
     assert output_of(PATCH["eventlet"] + SERVER_IN_GREENLET, warnings="ignore") == ["True", "False"]

@@ -183,7 +183,7 @@ call(b"", timeout=60, metadata=[("key", "value")])
     assert output_of(program) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_alarms
 @pytest.mark.parametrize("api", ["native", "grpcio"])
 def test_no_call_hangs_and_no_exception_is_lost_under_stress(api):
@@ -192,7 +192,7 @@ def test_no_call_hangs_and_no_exception_is_lost_under_stress(api):
         assert output_of(f"from support.interrupted_calls import main; main({api!r}, {target!r}, 1, 300)") == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="not applicable: another collector")
 @pytest.mark.skipif("t" in getattr(sys, "abiflags", ""), reason="not applicable: the free-threaded collector")
 def test_gc_finalizers_run_in_the_thread_of_the_only_blocking_caller(target):

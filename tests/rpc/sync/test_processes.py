@@ -211,6 +211,7 @@ with serving() as stub:
     assert run(program) == ["told", "again"]
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
 def test_forked_child_reconnects_and_cannot_use_the_parents_call():
     program = """

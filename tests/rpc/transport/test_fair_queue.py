@@ -414,6 +414,7 @@ async def test_request_that_has_passed_the_pacer_is_decoded_in_that_step(work, m
         assert waits.pieces == 0
 
 
+@pytest.mark.slow
 async def test_small_call_does_not_wait_for_a_turn_of_each_connection_with_costly_calls(work, monkeypatch):
     queued, body = Work(), raw.message(gzip.compress(COSTLY), flag=1)
     queued.charge(monkeypatch, HandlerRunner, "wait")
@@ -430,6 +431,7 @@ async def test_small_call_does_not_wait_for_a_turn_of_each_connection_with_costl
             assert work.pieces - before < 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "grpc-web"])
 async def test_client_decodes_the_responses_of_many_calls_a_few_per_pass(work, protocol):
     async def read(stub):
@@ -470,6 +472,7 @@ async def test_receive_that_is_cancelled_in_the_queue_loses_no_message(work):
 # --- connections ---
 
 
+@pytest.mark.slow
 async def test_readers_of_many_connections_run_a_few_per_pass(work, monkeypatch):
     async with serving(work) as (_, tasks, connect):
         peers = [await connect(HELLO + opened(1, "/test.Echo/Sum")) for _ in range(40)]
@@ -481,6 +484,7 @@ async def test_readers_of_many_connections_run_a_few_per_pass(work, monkeypatch)
     assert work.longest <= FEW
 
 
+@pytest.mark.slow
 async def test_silent_connections_that_begin_together_are_set_up_a_few_per_pass(work, monkeypatch):
     work.charge(monkeypatch, H2Connection, "keep_bodies")
     async with serving(work, web=True) as (_, tasks, connect):
@@ -490,6 +494,7 @@ async def test_silent_connections_that_begin_together_are_set_up_a_few_per_pass(
     assert work.longest <= FEW
 
 
+@pytest.mark.slow
 async def test_calls_of_connections_that_close_together_are_cancelled_over_many_passes(work, monkeypatch):
     work.charge(monkeypatch, HandlerRunner, "cancel", COST / 2)
     async with serving(work) as (_, tasks, connect):

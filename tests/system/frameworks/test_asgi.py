@@ -17,7 +17,7 @@ from support.rawpeer import message
 from support.timeouts import HANG
 from support.web import envelopes
 
-pytestmark = [pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.once, pytest.mark.release]
 
 DOCS = Path(__file__).parents[3] / "docs"
 PAGE = (DOCS / "grpc" / "web.md").read_text("utf-8")

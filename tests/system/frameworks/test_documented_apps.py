@@ -80,6 +80,7 @@ def fetch(url):
             time.sleep(0.05)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("program", "command"), PROGRAMS, ids=["fastapi", "starlette", "aiohttp", "django"])
 def test_documented_framework_app_makes_calls_and_exits_cleanly(program, command, tmp_path, target):
     needed(program + command)
@@ -117,6 +118,7 @@ def run(tmp_path):
     kernel.shutdown_kernel()
 
 
+@pytest.mark.release
 def test_documented_notebook_cells_run_and_an_interrupt_ends_a_blocked_call(run, target):
     cells = [cell.replace("localhost:50051", target) for cell in CELLS]
     assert [run(cell) for cell in cells] == [[], ["'Hello, Ada'"], [], ["'Hello, Ada'"]]

@@ -32,7 +32,7 @@ QUICK = [
 """Bugs that a few seconds of bad luck show."""
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("static", [False, True], ids=["etcd", "static"])
 def test_actor_invariants_hold_under_simulated_faults(seed, static):
@@ -42,7 +42,7 @@ def test_actor_invariants_hold_under_simulated_faults(seed, static):
     assert cluster.ledger.activations > 10
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -137,7 +137,7 @@ def collector_paused():
         gc.enable()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_actor_simulation_does_not_depend_on_the_suites_seed(monkeypatch):
     """``make sim-actors`` replays a failure without that seed, and whenever the garbage collector runs."""
     first = simulate(9, 8).world
@@ -157,7 +157,7 @@ def test_actor_simulation_failure_prints_its_history_and_replay_command(monkeypa
     assert re.search(r"with fence 0 .*\nreplay: make sim-actors SEED=\d RUNS=1$", end)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", QUICK)
 def test_actor_simulation_finds_an_injected_bug_at_its_recorded_seed(monkeypatch, name):
     BUGS[name].inject(monkeypatch)
@@ -181,14 +181,14 @@ def test_actor_simulation_finds_every_injected_bug(monkeypatch, name):
     assert_detected(partial(simulate, static=variant == STATIC, linearizable=variant == LINEARIZABLE), BUGS[name])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_durable_actors_apply_each_acknowledged_operation_once():
     counts = simulate(5, 15, durable=True).count()
     assert counts["answered"] > 50
     assert min(counts["transactions"], counts["reminders"]) > 5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_actor_simulation_finds_an_injected_unfenced_save(monkeypatch):
     DURABLE_BUGS[UNFENCED].inject(monkeypatch)
     with pytest.raises(InvariantViolation):

@@ -88,6 +88,7 @@ def test_group_simulation_finds_a_bug_around_a_stranded_coordinator(monkeypatch,
     assert_detected(simulate_stranded, STRANDING_BUGS[name])
 
 
+@pytest.mark.release
 def test_group_simulation_is_deterministic_across_processes():
     assert_deterministic(
         "from support.simulation.group.run import simulate\n"

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.once
 SEEDS = int(os.environ.get("TEST_ORBIT_NET_RAFT_SEEDS", "4"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS))
 def test_raft_invariants_hold_under_simulated_faults(seed):
     cluster = simulate(seed)
@@ -38,7 +38,7 @@ def test_raft_invariants_hold_under_simulated_faults(seed):
     assert cluster.clients.answered > 20
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(1, 1 + SEEDS // 4))
 def test_raft_invariants_hold_with_commit_notices(seed):
     assert simulate(seed, variant=NOTICES).ledger.highest > 20
@@ -90,7 +90,7 @@ def test_restarts_with_other_code_change_no_outcome_and_no_replica(seed):
     assert simulate(seed, variant=UPGRADES).ledger.highest > 20
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_raft_simulation_is_deterministic_across_processes():
     assert_deterministic(
         "from support.simulation.raft.run import simulate\n"
@@ -184,14 +184,14 @@ def longest_gap(seed, *, network=None, sync=0.001):
         return gap
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_raft_commits_stall_at_most_3_seconds_on_slow_disks(seed):
     """A sync takes 80 ms: half of the shortest election timeout."""
     assert longest_gap(seed, sync=0.08) <= 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_raft_commits_stall_at_most_3_seconds_on_slow_lossy_links(seed):
     """A packet takes 100 ± 75 ms, and one in twenty is lost: longer than any election timeout, there and back."""

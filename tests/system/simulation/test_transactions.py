@@ -72,7 +72,7 @@ def test_simulation_finds_a_snapshot_that_ignores_locks(monkeypatch):
     assert_detected(simulate_snapshots, bug)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_transaction_simulation_is_deterministic_across_processes():
     assert_deterministic(
         "from support.simulation.transactions.run import simulate\n"
@@ -141,7 +141,7 @@ def test_pause_at_each_step_finds_a_caller_that_does_not_wait_for_the_decision(m
         pause_at_each_step()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_transaction_simulation_failure_prints_history_and_replay_command(monkeypatch):
     BUGS["a decision is told only once"].inject(monkeypatch)
     said = []

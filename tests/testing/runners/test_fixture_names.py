@@ -4,7 +4,7 @@ import pytest
 
 from support.pytest_run import run_pytest
 
-pytestmark = [pytest.mark.slow, pytest.mark.once]
+pytestmark = [pytest.mark.release, pytest.mark.once]
 
 OURS = "orbit_net.testing.pytest"
 

@@ -62,7 +62,7 @@ def run(tmp_path):
     return run
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_pytest_plugin_imports_neither_anyio_nor_the_rpc_code(run):
     printed = run()
     [before] = [line for line in printed.splitlines() if line.startswith("before:")]
@@ -79,7 +79,7 @@ def test_pytest_plugin_imports_neither_anyio_nor_the_rpc_code(run):
     assert "loader: SourceFileLoader" in printed
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_pytest_plugin_provides_its_fixtures_unless_disabled(run):
     assert "channel_for" in run("--fixtures")
     assert "channel_for" not in run("--fixtures", "-pno:orbit_net")
@@ -88,7 +88,7 @@ def test_pytest_plugin_provides_its_fixtures_unless_disabled(run):
 PROGRAMS = ("resources_in_fixtures.py", "fixtures_of_the_plugin.py")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("name", RUNNERS)
 def test_resources_and_plugin_fixtures_work_under_each_async_test_runner(name, tmp_path):
     plugin = RUNNERS[name][0]

@@ -81,7 +81,7 @@ async def test_open_loop_latency_includes_queueing_during_a_server_stall():
     assert found[1:] == [pytest.approx(expected, abs=0.03) for expected in (0.1, 0.4, 0.7)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_closed_loop_p99_hides_a_server_stall():
     async with virtual_time():
         run = Run(LoadSettings(concurrency=10, duration=3), standing_still(1.0, 2.0))

@@ -24,6 +24,7 @@ def root(tmp_path):
     return tmp_path
 
 
+@pytest.mark.release
 def test_failing_benchmark_peer_loses_only_its_own_samples(root, monkeypatch):
     peers = [Peer("no start", "absent"), Peer("no sample", "orbit", only=["absent"]), Peer("good", "orbit")]
     durable = Section(["bare", "stateless", "durable"], [Peer("store", "durable", argument="SQLite")])
@@ -35,6 +36,7 @@ def test_failing_benchmark_peer_loses_only_its_own_samples(root, monkeypatch):
     assert "|store|" in (root / DETAILS).read_text("utf-8")
 
 
+@pytest.mark.release
 def test_rows_option_measures_only_the_matching_peers(root, capsys):
     assert main(["--quick", "--only", "isolation", "--rows", "control.*trio"], root) == 0
     [row] = [line for line in capsys.readouterr().out.splitlines() if line.endswith("|yes|")]

@@ -10,11 +10,12 @@ from functools import cache
 import pytest
 
 from support.library import library, write_protoset
+from support.tiers import is_long
 
 
 def pytest_generate_tests(metafunc):
     if "peer" in metafunc.fixturenames:
-        pure = [] if metafunc.definition.get_closest_marker("slow") else ["grpclib"]
+        pure = [] if is_long(metafunc.definition) else ["grpclib"]
         metafunc.parametrize("peer", [*pure, pytest.param("grpcio", marks=pytest.mark.slow)])
 
 

@@ -72,7 +72,7 @@ def test_option_before_the_health_command_exits_1(capsys):
     assert "no option may precede the command health" in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_typer_help_works_and_other_commands_say_what_to_install():
     done = without_typer("--help")
     assert (done.returncode, done.stderr) == (0, "")

@@ -86,7 +86,7 @@ def test_bench_reports_invalid_arguments_in_one_line(bench, tmp_path):
     assert bench("GetBook", target="localhost:1")[0] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_ctrl_c_ends_bench_with_a_report_and_restores_the_terminal(foreign):

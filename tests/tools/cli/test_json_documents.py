@@ -22,7 +22,7 @@ def split(*pieces):
     return [*found, *documents.feed("", is_last=True)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.lists(st.tuples(VALUES, st.sampled_from([" ", "\n", "\r\n\t"]), st.sampled_from([None, 1])), max_size=5),
     st.data(),

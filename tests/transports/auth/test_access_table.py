@@ -304,7 +304,7 @@ async def is_served(channel, path, handler, request, metadata):
     return not re.search("denied by the hook|only cluster members", repr(reply))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.parametrize(
     ("credentials", "removed_by"), [("certificates", "raft"), ("secret", "raft"), ("certificates", "allow")]

@@ -115,7 +115,7 @@ async def test_rejection_says_what_the_peer_has_authenticated_as(peer, credentia
     assert operator_requirement(security, peer).endswith(credentials)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.anyio
 async def test_rejections_are_logged_once_per_minute_and_host(caplog):
     gate = MemberGate(N1, lambda node: False)

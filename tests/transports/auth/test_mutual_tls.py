@@ -34,7 +34,7 @@ from support.timeouts import HANG
 from support.tx_logs import memory_logs
 from support.txnet import BankAccount, account, transfer
 
-pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.release]
 
 NAMES = "abc"
 TOKEN = "the-cluster"

@@ -112,7 +112,7 @@ async def test_debug_logs_and_channelz_of_a_tls_call_contain_no_secret(site, cap
     assert_hidden(shown + caplog.text, *(key.splitlines()[1].decode() for key in keys))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.once
 @pytest.mark.parametrize("key", ["SECURITY_SECRETS", "SECURITY_PASSWORD", "SECURITY_PRIVATE_KEY"])
 def test_config_show_masks_valid_and_invalid_secrets(key, tmp_path):

@@ -138,7 +138,7 @@ async def test_certificate_rotation_loses_no_invocation(tmp_path):
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_rolling_secret_rotation_keeps_all_nodes_connected():
     secrets = dict.fromkeys(NAMES, (OLD,))
     for step in ((OLD, NEW), (NEW, OLD), (NEW,)):

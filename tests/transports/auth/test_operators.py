@@ -45,6 +45,7 @@ def new_node(name, peers, **security):
     return node
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("identity", "names"), [("secret", "a"), ("secret", "ab"), ("certificate", "ab")])
 async def test_without_trust_in_loopback_operators_must_authenticate(identity, names, tmp_path, monkeypatch, capsys):
     if identity == "secret":

@@ -135,6 +135,7 @@ def test_enums_round_trip_and_reject_unknown_numbers(name):
         converter.from_proto(proto(7))
 
 
+@pytest.mark.slow
 @given(st.datetimes(timezones=st.sampled_from([UTC, timezone(timedelta(hours=-3))])))
 def test_aware_datetime_round_trips_in_any_time_zone(moment):
     try:

@@ -184,6 +184,7 @@ def test_generated_node_ids_are_unique_but_reproducible_from_a_seed():
 PLAIN = st.text(st.characters(exclude_characters="():"))
 
 
+@pytest.mark.slow
 @given(PLAIN.filter(bool), PLAIN)
 def test_any_node_id_round_trips_through_its_string_form(key, namespace):
     node_id = NodeId(key, namespace)

@@ -55,6 +55,7 @@ from support.settle import until
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_proposed_commands_are_applied_on_every_node():
     async with running() as cluster:
         leader = await cluster.leader()
@@ -161,6 +162,7 @@ async def test_cluster_keeps_committing_after_a_join_and_removal_of_its_leader()
         assert len(other.consensus.get_cluster_nodes()) == 3
 
 
+@pytest.mark.slow
 async def test_transfer_leadership_makes_the_leader_step_down():
     async with running() as cluster:
         leader = await cluster.leader()
@@ -380,6 +382,7 @@ async def test_node_follows_a_trusted_legacy_leader_and_applies_its_entries():
                 assert caught.value.status is Status.INVALID_ARGUMENT
 
 
+@pytest.mark.slow
 async def test_unary_vote_append_and_heartbeat_calls_return_the_peers_responses():
     async with running("abc") as cluster:
         leader = await cluster.leader()
@@ -398,6 +401,7 @@ async def test_unary_vote_append_and_heartbeat_calls_return_the_peers_responses(
         assert "default:gone" in repr(transport)
 
 
+@pytest.mark.slow
 async def test_update_node_address_reconnects_to_the_moved_peer():
     async with running("ab") as cluster:
         leader = await cluster.leader()

@@ -246,6 +246,7 @@ async def test_raft_server_rejects_config_together_with_settings():
         await start_raft_server(consensus, "127.0.0.1:0", config=TransportConfig(), settings=ServerSettings())
 
 
+@pytest.mark.slow
 @given(interval=st.none() | st.floats(0.1, 1e6), size=st.integers(1, 2**31))
 def test_matching_server_settings_permit_the_clients_message_size_and_pings(interval, size):
     config = TransportConfig(max_message_size=size, keep_alive_interval=interval)

@@ -38,6 +38,7 @@ def test_linearizability_checker_classifies_known_histories_correctly(expected, 
     assert is_linearizable(operations) is expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("last", "expected"), [("first", True), ("second", True), ("never written", False)])
 def test_linearizability_checker_scales_to_100_writes_of_unknown_outcome(last, expected):
     operations = [op("write", "first", None, 0, 1), op("write", "second", None, 0, 2)]

@@ -74,6 +74,7 @@ async def test_leader_is_accepted_by_its_cluster_id_and_not_by_its_name():
                 assert (node.consensus.get_current_term() == term) is (expected is None)
 
 
+@pytest.mark.slow
 async def test_raft_stream_rejects_messages_from_a_second_sender():
     """Otherwise a peer could receive the responses meant for another node."""
     async with running("abc") as cluster:

@@ -76,6 +76,7 @@ async def test_random_cuts_of_a_peer_connection_leak_nothing_and_run_no_call_twi
     assert set(executed.values()) == {1}
 
 
+@pytest.mark.slow
 async def test_peer_connection_queue_stays_bounded_when_the_peer_stalls():
     settings = LinkSettings(timeout=10.0, max_pending=64, max_queued=16_384, backoff=FAST.backoff)
     async with virtual_time(), cluster("n1", "c1", settings=settings, max_in_flight=8) as ([node, caller], _wires):

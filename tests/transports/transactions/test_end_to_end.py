@@ -168,6 +168,7 @@ async def test_coordinator_crash_before_the_decision_aborts_after_restart():
         assert (cluster.balance("b"), cluster.balance("c")) == (100, 100)
 
 
+@pytest.mark.slow
 async def test_coordinator_crash_after_the_decision_commits_after_restart(legacy):
     logs = kept()
     logs.of["a"] = Gate(MemoryLog(), Decided, after=True), MemoryVoteLog()

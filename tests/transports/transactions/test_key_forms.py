@@ -46,6 +46,7 @@ async def cluster(resolver=DIRECTORY):
         yield world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kinds", list(permutations([orbit.Int64Key, orbit.Int32Key, text_key], 2)))
 async def test_other_form_of_a_stored_key_is_refused_from_any_node_and_after_a_restart(kinds):
     first, second = with_two_homes(*kinds)
@@ -62,6 +63,7 @@ async def test_other_form_of_a_stored_key_is_refused_from_any_node_and_after_a_r
         assert await world.nodes["app"].coordinator.snapshot([first]) == {first: 0}
 
 
+@pytest.mark.slow
 async def test_only_one_of_two_concurrent_first_uses_commits():
     paid = []
 
@@ -79,6 +81,7 @@ async def test_only_one_of_two_concurrent_first_uses_commits():
     assert len(paid) == 1
 
 
+@pytest.mark.slow
 async def test_program_with_one_form_needs_few_requests_and_only_for_first_uses(caplog, monkeypatch):
     queries, query = [], Messenger.query
     monkeypatch.setattr(Messenger, "query", lambda *given: queries.append(1) or query(*given))
@@ -127,6 +130,7 @@ def accounts_of_b_with_another_form_on_c():
     return (one for number in numbers if home(one := account(orbit.Int64Key(number))) == "b")
 
 
+@pytest.mark.slow
 async def test_checks_against_a_stopped_node_leave_no_open_breaker_and_no_backoff(caplog):
     async with cluster() as world:
         await world.stop("c")

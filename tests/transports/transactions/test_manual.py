@@ -75,6 +75,7 @@ async def test_participant_that_is_left_out_of_the_commit_does_not_commit(restar
         assert (world.balance(SAVINGS), world.in_doubt()) == (100, 0)
 
 
+@pytest.mark.slow
 async def test_participant_is_told_neither_of_two_contradictory_decisions():
     async with running("app", "b", "c") as world:
         identity = await prepared(world)
@@ -87,6 +88,7 @@ async def test_participant_is_told_neither_of_two_contradictory_decisions():
         assert world.nodes["c"].participants.in_doubt_transactions == [identity]
 
 
+@pytest.mark.slow
 async def test_abandoned_transaction_is_reported_and_can_be_resolved_only_after_its_timeout(caplog):
     async with running("app", "b", "c") as world:
         identity = await prepared(world)
@@ -126,6 +128,7 @@ async def test_node_denies_a_prepare_that_another_sender_sends_in_its_name():
         assert not world.in_doubt()
 
 
+@pytest.mark.slow
 async def test_function_of_the_guide_commits_only_if_all_vote_yes_and_releases_locks_when_cancelled():
     page = (Path(__file__).parents[3] / "docs" / "transports" / "by-hand.md").read_text("utf-8")
     namespace = {}

@@ -65,7 +65,7 @@ def test_two_crashes_during_a_log_migration_lose_no_data(old, tmp_path, part, re
 
 
 @STORES
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork here")
 def test_sigkill_at_any_log_migration_step_loses_no_data(old, tmp_path, part, read):
     expected, originals, steps = migrated(old / part, read, tmp_path / "whole")

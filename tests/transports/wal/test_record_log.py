@@ -365,7 +365,7 @@ def test_wal_crash_between_any_two_file_operations_loses_nothing(tmp_path):
 # --- damage --------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("acknowledged", [True, False])
 @pytest.mark.parametrize("last", [BATCHES[2], [b"a" * 520], [bytes(600) + b"\x01" + bytes(1500)]])
 def test_flipped_bit_in_a_wal_segment_is_detected(tmp_path, copies, acknowledged, last):
@@ -387,7 +387,7 @@ def test_flipped_bit_in_a_wal_segment_is_detected(tmp_path, copies, acknowledged
         flip(log, bit)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_flipped_bit_in_wal_metadata_or_checkpoint_is_detected_or_harmless(tmp_path):
     whole = tmp_path
     write(whole, BATCHES)

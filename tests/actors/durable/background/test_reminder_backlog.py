@@ -39,7 +39,7 @@ class Report(Actor[Lateness]):
         return self.state.seconds
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_slow_reminders_delay_neither_each_other_nor_a_later_one(actor_cluster):
     cluster = await actor_cluster(Report)
     for key in range(600):
@@ -103,7 +103,7 @@ class FakeHost:
         return "false"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("spread", "is_local", "limit"), [(0, True, 3_700), (5, False, 600), (-3_600, False, 600)])
 async def test_large_backlog_is_bounded_is_not_reread_and_delays_no_later_reminder(
     virtual_time, spread, is_local, limit

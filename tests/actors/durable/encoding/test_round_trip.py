@@ -103,6 +103,7 @@ def holder(annotation):
     return make_dataclass("Holder", [("value", list[annotation], field(default_factory=list))])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.slow)], ids=["few", "many"]
 )

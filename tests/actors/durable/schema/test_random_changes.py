@@ -247,6 +247,7 @@ async def check(seed, outcomes):
                     assert is_same(meaning, read), f"seed {seed}: after {edit}, {meaning} is read as {read}"
 
 
+@pytest.mark.release
 @pytest.mark.slow(all_loops=True)
 @pytest.mark.parametrize(
     ("anyio_backend", "seeds"),

@@ -20,7 +20,7 @@ from orbit_net.actors import Actor, stored_as
 from support import stored_actors
 from support.everything.everything.v1 import Everything
 
-REFERENCE = Path(__file__).parents[4] / "docs" / "cluster" / "changing-actors.md"
+REFERENCE = Path(__file__).parents[4] / "docs" / "actors" / "changing.md"
 
 
 def actor_schema(state, **members):
@@ -154,7 +154,7 @@ def test_change_of_a_type_matches_its_rules(old, new, expected):
     assert rules(old, new) == expected.split()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_findings_have_the_keys_that_stores_and_operators_already_hold():
     """The rule, the path and the example of a finding are hashed into its stored acceptance. These are 0.5.0's."""
 

@@ -95,6 +95,7 @@ async def three_nodes(folder, security_of, **options):
             yield nodes
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("identity", ["secret", "certificate"])
 async def test_cluster_that_follows_the_checklist_serves_only_clients_with_a_token(identity, tmp_path, caplog, capsys):
     site = Site(tmp_path)

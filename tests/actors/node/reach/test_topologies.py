@@ -36,6 +36,7 @@ def only_calling(names):
     return lambda cluster: cluster.callers.update(names)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_healthy_topology_stays_calm_and_survives_a_blocked_minority(running, caplog, seed):
     random = Random(seed)
@@ -74,6 +75,7 @@ async def test_healthy_topology_stays_calm_and_survives_a_blocked_minority(runni
         assert cluster.withdrawn() <= set(blocked)
 
 
+@pytest.mark.release
 async def test_voter_that_its_peers_reach_through_nat_does_not_withdraw(running):
     def prepare(cluster):
         cluster.callers = {"c"}
@@ -85,6 +87,7 @@ async def test_voter_that_its_peers_reach_through_nat_does_not_withdraw(running)
         assert not cluster.withdrawn()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("blocked", "withdrawn"), [("a", {"a"}), ("ab", set())])
 async def test_callers_make_a_host_withdraw_only_if_they_reach_another_one(running, caplog, blocked, withdrawn):
     async with running("abxy", prepare=only_calling("xy")) as cluster:
@@ -97,6 +100,7 @@ async def test_callers_make_a_host_withdraw_only_if_they_reach_another_one(runni
         assert caplog.text.count(WITHDRAWS) == len(withdrawn)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("workers_listen", [False, True])
 async def test_idle_or_unreachable_workers_do_not_keep_a_blocked_host_in(running, workers_listen):
     async with running("abcxy", prepare=only_calling("xy")) as cluster:
@@ -109,6 +113,7 @@ async def test_idle_or_unreachable_workers_do_not_keep_a_blocked_host_in(running
         await served_by(cluster, "ab", "a")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("sources", "withdrawn"), [("ab", set()), ("abxy", {"c"})])
 async def test_host_that_its_fellows_never_reached_stays_if_idle_workers_reach_it(running, sources, withdrawn):
     def prepare(cluster):
@@ -120,6 +125,7 @@ async def test_host_that_its_fellows_never_reached_stays_if_idle_workers_reach_i
         assert cluster.withdrawn() == withdrawn
 
 
+@pytest.mark.release
 async def test_minority_of_old_nodes_does_not_make_a_shielded_tier_withdraw(running):
     async with running("pquvxy", prepare=only_calling("uvxy")) as cluster:
         for name in "xy":  # nodes of 0.6 never abstain
@@ -137,6 +143,7 @@ async def test_only_host_stays_ready_but_warns_before_any_call_if_no_peer_reache
         assert cluster.not_ready("a") == []
 
 
+@pytest.mark.release
 async def test_messages_name_the_wrong_advertised_address_and_not_the_one_in_peers(running, caplog):
     async with running("abc", "raft") as cluster:
         await cluster.stop("c")
@@ -148,6 +155,7 @@ async def test_messages_name_the_wrong_advertised_address_and_not_the_one_in_pee
         assert f"cannot connect to this node at {wrong}" in str(cluster.not_ready("c"))
 
 
+@pytest.mark.release
 async def test_node_stays_withdrawn_while_its_fellow_hosts_restart(running, caplog):
     async with running("abc") as cluster:
         cluster.block("c", "refuse")
@@ -161,6 +169,7 @@ async def test_node_stays_withdrawn_while_its_fellow_hosts_restart(running, capl
         assert caplog.text.count(WITHDRAWS) == 1
 
 
+@pytest.mark.release
 async def test_withdrawal_can_be_turned_off(running):
     async with running("abc", prepare=lambda cluster: cluster.directory.update(withdraw=False)) as cluster:
         cluster.block("c", "refuse")
@@ -169,6 +178,7 @@ async def test_withdrawal_can_be_turned_off(running):
         assert await cluster.call("a") == {"a", "b"}
 
 
+@pytest.mark.release
 async def test_leadership_leaves_a_blocked_zone_and_no_follower_counts_as_crashed(running):
     async with running("abcde", "raft") as cluster:
         leader = cluster.leader()
@@ -183,6 +193,7 @@ async def test_leadership_leaves_a_blocked_zone_and_no_follower_counts_as_crashe
         assert not any(cluster[name].node_id in cluster[leader]._reach._crashes._histories for name in others)
 
 
+@pytest.mark.release
 async def test_draining_leader_passes_over_a_withdrawn_voter(running, caplog):
     caplog.set_level("INFO", "orbit_net.node")
     async with running("abc", "raft") as cluster:
@@ -200,6 +211,7 @@ async def test_draining_leader_passes_over_a_withdrawn_voter(running, caplog):
 FAST = {"disk": "fast"}
 
 
+@pytest.mark.release
 async def test_placement_holds_for_new_actors_rebalancing_and_withdrawal(running):
     def prepare(cluster):
         cluster.tags = {"a": FAST}

@@ -40,6 +40,7 @@ def gauges(cluster, name):
     return {node.removeprefix("default:") for (node,), value in families[f"orbit.node.{name}"] if value} - {"s"}
 
 
+@pytest.mark.release
 async def test_status_and_metrics_show_a_cut_link_an_unreachable_node_and_a_total_outage(running, status_of):
     async with running("abc") as cluster:
         assert not (await status_of(cluster, "a")).is_failing(strict=True)
@@ -67,6 +68,7 @@ async def test_status_and_metrics_show_a_cut_link_an_unreachable_node_and_a_tota
         assert not (await status_of(cluster, "a")).can_serve
 
 
+@pytest.mark.release
 async def test_status_passes_during_a_restart_and_tells_a_stopped_voter_from_a_partitioned_one(running, status_of):
     async with running("abc", "raft") as cluster:
         source.set("operator")
@@ -100,6 +102,7 @@ async def test_status_passes_during_a_restart_and_tells_a_stopped_voter_from_a_p
 # --- an unreachable node -------------------------------------------------------------------------
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("role", "how"),
     [
@@ -133,6 +136,7 @@ async def test_blocked_node_hands_over_its_work_within_a_minute_and_returns_by_i
     assert "node.advertise" in error
 
 
+@pytest.mark.release
 async def test_calls_that_never_pause_leave_a_silent_link_once_its_node_has_withdrawn(running):
     async with running("abc") as cluster:
         await cluster.call("a")
@@ -201,6 +205,7 @@ def no_descriptors(cluster):
     cluster.block("c", "exhaust")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fault", [cut_link, blind_node, all_blocked, packet_loss, no_descriptors])
 async def test_fault_that_is_not_of_one_node_makes_none_give_up_its_actors(running, fault):
     async with running("abc") as cluster:
@@ -227,6 +232,7 @@ async def test_partition_that_heals_makes_no_node_withdraw(running, caplog):
     assert not any("hands over" in message for message in caplog.messages)
 
 
+@pytest.mark.release
 async def test_node_that_stalls_is_neither_avoided_nor_withdrawn_when_its_handshakes_time_out(running, monkeypatch):
     duration = Steadiness.duration
     monkeypatch.setattr(Steadiness, "duration", lambda *args: 0.0 if source.get() == "c" else duration(*args))
@@ -237,6 +243,7 @@ async def test_node_that_stalls_is_neither_avoided_nor_withdrawn_when_its_handsh
         assert not any(node._parts.reach.failing for node in cluster.values())
 
 
+@pytest.mark.release
 async def test_healthy_cluster_logs_nothing_and_opens_few_connections(running, caplog, tmp_path):
     authority = Authority()
     files = {key: str(path) for key, path in authority.issue().write(tmp_path).items()}
@@ -252,6 +259,7 @@ async def test_healthy_cluster_logs_nothing_and_opens_few_connections(running, c
         assert [message for message in caplog.messages if "wall clock" not in message] == []
 
 
+@pytest.mark.release
 async def test_nodes_that_send_no_reports_are_avoided_but_evict_no_node(running):
     async with running("abc") as cluster:
         cluster["a"]._parts.actor_parts.service.report_reach = None  # as in 0.5.0
@@ -280,6 +288,7 @@ async def test_node_with_another_secret_gets_no_new_actors(running):
         assert await cluster.call("a") == {"a", "b"}
 
 
+@pytest.mark.release
 async def test_client_leaves_a_node_that_was_never_added_unless_it_has_no_other(running):
     async with running("a", "raft", later="j") as cluster:
         await cluster.start("j", joins=True)
@@ -315,6 +324,7 @@ async def restart(cluster, how):
     await cluster["b"].wait_ready()
 
 
+@pytest.mark.release
 async def test_node_that_has_crashed_twice_gets_actors_only_after_it_has_stayed_up(running, caplog):
     async with running("ab", is_durable=True) as cluster:
         share = await share_after(cluster, 1)
@@ -330,6 +340,7 @@ async def test_node_that_has_crashed_twice_gets_actors_only_after_it_has_stayed_
     assert sum("keeps crashing" in message for message in caplog.messages) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("how", ["drain", "close"])
 async def test_clean_restarts_delay_nothing(running, how):
     async with running("ab", is_durable=True) as cluster:

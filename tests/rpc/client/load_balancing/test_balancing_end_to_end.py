@@ -39,6 +39,7 @@ async def counts(stub, number, **options):
     return Counter([int(await stub.with_options(**options).unary(b"x")) for _ in range(number)])
 
 
+@pytest.mark.slow
 async def test_round_robin_skips_a_stopped_server_until_it_restarts():
     async with fleet(3, balancing=RoundRobin()) as (servers, channel, stub):
         await stub.unary(b"x")
@@ -160,6 +161,7 @@ async def test_ring_hash_connects_only_to_what_it_needs():
         assert sum(one.state is Connectivity.READY for one in channel.transport.subchannels) == 1
 
 
+@pytest.mark.slow
 async def test_ring_hash_without_key_does_not_wait_for_a_silent_backend():
     """gRFC A76: it takes the first READY one."""
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -39,7 +39,7 @@ async def asked(stub, number):
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_weighted_round_robin_follows_per_call_load_reports():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1)
     used = list(UTILIZATION)
@@ -72,7 +72,7 @@ async def test_weighted_round_robin_follows_per_call_load_reports():
         assert parts == pytest.approx([1 / 7, 2 / 7, 4 / 7], rel=0.1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_weighted_round_robin_follows_out_of_band_load_reports():
     balancing = WeightedRoundRobin(blackout=0, update_period=0.1, out_of_band=True, report_period=0.05)
     metrics = {}

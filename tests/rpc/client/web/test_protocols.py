@@ -188,6 +188,7 @@ def test_envelopes_are_the_same_however_the_body_is_split():
         assert (found, reader.found) == (messages, [OK[5:]])
 
 
+@pytest.mark.slow
 async def test_get_is_used_only_for_short_requests_of_safe_methods(tmp_path):
     (tmp_path / "get.proto").write_text(PROTO, "utf-8")
     get = load_protos(tmp_path, tmp_path).get

@@ -176,6 +176,7 @@ def test_first_use_works_after_the_module_has_left_sys_modules(load):
     assert shop.Plain("a").name == "a"
 
 
+@pytest.mark.slow
 def test_threads_that_use_a_class_first_at_the_same_time_see_one_complete_class(load):
     def use(kind, barrier):
         barrier.wait()

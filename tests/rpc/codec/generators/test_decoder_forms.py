@@ -44,7 +44,7 @@ def outcome(functions, data, cls, limit):
         return bytes(message), [(name, type(value)) for name, value in vars(message).items()]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("cls", [ours.Scalars, ours.Lists, ours.Maps, ours.WellKnown, ours.Everything])
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(st.data())

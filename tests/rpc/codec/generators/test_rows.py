@@ -203,6 +203,7 @@ def compare(row, seed, pages):
         assert counted_outcome(LOOP, page, data, blocks) == counted_outcome(PLAIN, page, data, blocks), data
 
 
+@pytest.mark.slow
 def test_varied_and_damaged_orders_decode_as_without_the_loop():
     compare(Order, 1, 20)
 

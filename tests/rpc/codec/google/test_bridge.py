@@ -68,7 +68,7 @@ def paths_in(message):
             yield from (f"{field.name}.{path}" for path in paths_in(value))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @seed(1)
 @given(CLASSES.flatmap(messages))
 def test_conversion_equals_googles_parser_and_round_trips(message):
@@ -76,7 +76,7 @@ def test_conversion_equals_googles_parser_and_round_trips(message):
     assert text(converted) == text(theirs(message)) == text(theirs(from_google(converted, type(message))))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @seed(1)
 @settings(max_examples=200)
 @given(CLASSES, st.data(), st.booleans(), st.booleans())
@@ -216,13 +216,14 @@ def test_descriptor_needs_only_the_imported_modules_to_be_current(folder, old, c
             options_of(items.Item)
 
 
+@pytest.mark.slow
 def test_two_versions_of_a_proto_have_their_own_descriptors(tmp_path):
     for name in "ab":
         protos = load_protos(write(tmp_path, {"twice": f"message M {{ int32 {name} = 1; }}"}))
         assert text(to_google(protos.twice.M(1))) == f"{name}: 1\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_optional_packages_are_needed_only_on_use():
     program = """if True:
         import sys

@@ -80,6 +80,7 @@ async def crowd(count, *, limit=8 * MIB, request=None, **options):
         site.service.release.set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_compressed_requests_above_the_budget_wait_and_then_succeed(protocol, caplog):
     async with crowd(30, protocol=protocol, settings=GZIP) as site:
@@ -89,6 +90,7 @@ async def test_compressed_requests_above_the_budget_wait_and_then_succeed(protoc
     assert "above the budget of 8 MiB" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_uploads_above_the_budget_stay_with_the_client_and_then_succeed(protocol):
     async with crowd(16, protocol=protocol, request=blob(3 * MIB)) as site:
@@ -96,12 +98,14 @@ async def test_uploads_above_the_budget_stay_with_the_client_and_then_succeed(pr
     assert site.statuses == [Status.OK] * 16
 
 
+@pytest.mark.slow
 async def test_decoded_size_counts_and_not_that_on_the_wire():
     async with crowd(8, request=rows(8_000)) as site:  # 1.5 MB in all
         assert site.service.held <= 5
     assert site.statuses == [Status.OK] * 8
 
 
+@pytest.mark.slow
 async def test_small_calls_and_a_modest_connection_do_not_wait():
     async with crowd(30, settings=GZIP) as site:
         began = anyio.current_time()
@@ -112,6 +116,7 @@ async def test_small_calls_and_a_modest_connection_do_not_wait():
         assert not site.statuses
 
 
+@pytest.mark.slow
 async def test_waiting_ends_with_a_status_that_names_the_setting():
     async with crowd(30, settings=GZIP) as site:
         waiting = 30 - site.service.held
@@ -122,6 +127,7 @@ async def test_waiting_ends_with_a_status_that_names_the_setting():
         assert "max_request_memory" in site.error.message
 
 
+@pytest.mark.release
 async def test_default_budget_acts_only_when_the_process_fills_up(process):
     async with crowd(30, limit=None, settings=GZIP) as site:
         assert site.service.held == 30
@@ -156,12 +162,14 @@ async def test_idle_streams_that_have_dropped_their_messages_delay_nothing(is_ra
             call.close()
 
 
+@pytest.mark.slow
 async def test_default_budget_applies_by_its_estimate_where_the_process_cannot_be_measured(process):
     process.share = None
     async with crowd(30, limit=None, settings=GZIP) as site:
         assert site.service.held <= 14
 
 
+@pytest.mark.slow
 async def test_in_danger_the_connection_that_holds_most_loses_calls(process, caplog):
     async with crowd(30, limit=None, settings=GZIP) as site, chat(await site.connect()) as other:
         await other.send_message(blob(500_000))
@@ -175,6 +183,7 @@ async def test_in_danger_the_connection_that_holds_most_loses_calls(process, cap
     assert "nearly out of memory" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("danger_lasts", "ended"), [(True, range(22, 31)), (False, [2])])
 async def test_one_survey_ends_calls_in_batches_while_the_danger_lasts(process, monkeypatch, danger_lasts, ended):
     monkeypatch.setattr(budget, "_ENDED_TOGETHER", 2)
@@ -191,6 +200,7 @@ async def test_one_survey_ends_calls_in_batches_while_the_danger_lasts(process, 
         assert len(surveys) <= 3
 
 
+@pytest.mark.slow
 async def test_small_requests_that_expand_are_ended_in_danger(process):
     process.size = 8 * MIB  # on PyPy, the rows measure only half as much
     process.share = 0.95
@@ -198,6 +208,7 @@ async def test_small_requests_that_expand_are_ended_in_danger(process):
         assert site.statuses.count(Status.RESOURCE_EXHAUSTED) >= 30
 
 
+@pytest.mark.slow
 async def test_small_requests_of_a_wide_class_are_ended_in_danger(process):
     process.share, process.size = 0.95, 2**28
     fields = [(f"f{n}", int, betterproto2.field(n, betterproto2.TYPE_INT32)) for n in range(1, 201)]
@@ -281,6 +292,7 @@ async def test_small_opaque_request_gets_no_weak_reference(process):
         assert weakref.getweakrefcount(samples) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_whole", [True, False])
 async def test_flood_of_a_process_that_starts_full_is_ended_far_below_the_budget(process, keeps_whole):
     kept, shares = [], []
@@ -310,6 +322,7 @@ async def test_flood_of_a_process_that_starts_full_is_ended_far_below_the_budget
     assert 0.96 < max(shares) < 0.995
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.95, None])
 async def test_default_budget_does_not_act_with_load_control_off(process, share):
     process.share = share
@@ -319,6 +332,7 @@ async def test_default_budget_does_not_act_with_load_control_off(process, share)
     assert site.statuses == [Status.OK] * 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [None, 8 * MIB])
 async def test_turning_load_control_off_admits_waiting_messages_unless_the_budget_is_configured(process, limit):
     process.share = 0.85

@@ -117,6 +117,7 @@ async def observe(conversations):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "count"), [(1, 4), pytest.param(2, 40, marks=pytest.mark.slow)])
 async def test_varied_and_malformed_requests_have_the_same_outcome_as_with_h11(seed, count):
     chance = Random(seed)

@@ -163,6 +163,7 @@ async def test_head_gets_the_headers_of_a_download_and_ends_its_handler(transpor
     assert (wrong.headers["allow"], caplog.messages) == ("GET, HEAD, PUT", [])
 
 
+@pytest.mark.release
 @pytest.mark.cpython
 async def test_large_files_take_little_memory_and_a_failed_download_is_incomplete():
     import tracemalloc

@@ -63,7 +63,7 @@ async def test_a_parameter_that_cannot_be_applied_is_rejected():
     assert {query: each.status for query, each in (await search(queries)).items()} == dict.fromkeys(queries, 400)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_random_parameter_of_a_known_field_is_dropped_or_fails_the_server():
     rng, names = random.Random(1), ["tags", "labels", "mask", "limit", "extra", "near", "stops", "depots", "age"]
     steps, values = ["[]", "[0]", ".city", ".value", ".paths", "[", ".", "[a]"], ["1", "a", "[1]", "{}", "null"]

@@ -102,6 +102,7 @@ def _counts(data):
     return data.calls_started, data.calls_succeeded, data.calls_failed
 
 
+@pytest.mark.slow
 async def test_channelz_counts_calls_on_channel_subchannel_and_server(watched):
     _, target = await watched.server()
     channel, stub = await watched.channel(target)

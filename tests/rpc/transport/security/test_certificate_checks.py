@@ -107,6 +107,7 @@ async def test_failing_password_function_keeps_the_old_certificate(site, broken,
     assert "hush" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["grpc", "grpc-web", "connect"])
 async def test_crl_in_ca_rejects_only_the_listed_peers(site, protocol, caplog):
     ca = site.authority.pem + site.stranger.pem

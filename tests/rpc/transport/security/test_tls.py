@@ -259,6 +259,7 @@ def test_memory_file_holds_content_larger_than_a_pipe_buffer(platform):
         assert len(Path(path).read_bytes()) == 2_000_000
 
 
+@pytest.mark.slow
 async def test_tls_provider_is_called_before_each_handshake(site, caplog):
     """None, a failure and a mismatched pair each keep the certificate in use."""
     other = site.stranger.issue()

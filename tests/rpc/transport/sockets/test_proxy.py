@@ -159,7 +159,7 @@ def test_adding_no_proxy_entries_never_removes_a_bypass(exceptions, host, port):
         assert bypasses(f"other.example,{exceptions}", address)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(NAMES, NAMES)
 def test_no_proxy_domains_match_on_label_boundaries(domain, host):
     labels, wanted = host.split("."), domain.split(".")

@@ -102,6 +102,7 @@ async def test_always_ready_socket_still_yields_to_other_tasks():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_cancelled_socket_receive_loses_no_bytes():
     async with pair() as (near, far):
         received = bytearray()

@@ -17,7 +17,7 @@ from support.terminal import Terminal
 from support.timeouts import HANG
 
 # The command has its own event loop, so one loop is enough for the nodes.
-pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"]), pytest.mark.slow]
+pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"]), pytest.mark.release]
 
 
 COMMAND = [sys.executable, "-m", "orbit_net.cli"]

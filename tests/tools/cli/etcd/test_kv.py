@@ -75,6 +75,7 @@ def orbit_net(capsysbinary, monkeypatch):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [(members, 1)], indirect=True)
 def test_kv_cli_commands_print_keys_and_values(cluster, orbit_net):
     [endpoint] = cluster
@@ -102,7 +103,7 @@ def test_txn_accepts_a_bom_and_crlf_and_rejects_invalid_text(cluster, orbit_net)
         assert (status, "UTF-8" in errors) == (2, True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @needs_etcdctl
 @clusters(1)
 def test_kv_and_members_commands_print_the_same_as_etcdctl(cluster, orbit_net):
@@ -172,7 +173,7 @@ def test_snapshot_status_accepts_a_saved_snapshot_and_rejects_other_files(orbit_
     assert main(["snapshot", "status", str(tmp_path / "none")]) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @clusters(1)
 def test_kv_watch_prints_events_from_the_given_revision(cluster, orbit_net):
     [endpoint] = cluster

@@ -220,6 +220,7 @@ def test_call_command_exits_1_when_the_connection_is_refused(call):
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_call_command_prints_responses_while_stdin_is_still_open(foreign):
     master, slave = os.openpty()
     program = "import sys; from orbit_net.cli import main; sys.exit(main())"

@@ -191,7 +191,7 @@ async def test_client_cannot_cancel_actor_calls_of_another_stream(secured):
         assert values == ["g", "g"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @SECURED
 async def test_actor_message_route_with_30000_hops_is_rejected_cheaply(secured):
     hops = MessageTargetProtoRoutedUnicast(target=[node_id(f"n{number}") for number in range(30_000)])
@@ -220,7 +220,7 @@ def bombs_of(shape):
     return [compressed(invocation(number, f"k{number}", "wait", BOMBS[shape]), gzip) for number in range(12)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @SECURED
 @pytest.mark.parametrize("what", [pytest.param("CPU", marks=pytest.mark.timed), "memory"])
 @pytest.mark.parametrize("shape", BOMBS)
@@ -242,7 +242,7 @@ async def test_compression_bombs_are_cheap_and_do_not_block_other_actor_calls(se
         await until(lambda: not node.service._budget.held)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @SECURED
 @pytest.mark.parametrize("what", [pytest.param("CPU", marks=pytest.mark.timed), "memory"])
 async def test_stream_over_its_memory_quota_is_rejected_while_others_are_served(secured, what):
@@ -264,7 +264,7 @@ async def test_stream_over_its_memory_quota_is_rejected_while_others_are_served(
         await until(lambda: not budget.held)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @SECURED
 async def test_client_that_reads_no_responses_holds_bounded_memory(secured):
     async with cluster("n1", "c1", security=security(secured)) as ([node, caller], wires):
@@ -304,7 +304,7 @@ class Library:
         return "x" * size
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @SECURED
 @pytest.mark.usefixtures("virtual_time")
 async def test_responses_over_the_memory_quota_are_dropped_and_reported_as_lost(secured):

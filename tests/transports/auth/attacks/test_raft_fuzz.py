@@ -155,6 +155,7 @@ async def lie(scene, seed, times, **options):
             pass
 
 
+@pytest.mark.release
 @pytest.mark.cpython
 @pytest.mark.parametrize("secured", [False, True])
 async def test_fuzzed_raft_messages_from_outsiders_change_no_state(secured):

@@ -140,7 +140,7 @@ async def test_transactional_read_from_an_outsider_is_denied(secure, name):
         assert refused(cluster) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_outsider_cannot_lock_an_actor_by_flooding_prepares(secure):
     async with attacked(secure, participant_config=QUIET) as (
         cluster,
@@ -355,7 +355,7 @@ async def test_flood_of_2pc_prepares_naming_a_down_coordinator_is_rejected_cheap
         await cluster.start("c")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("what", ["CPU", "memory"])
 async def test_forged_2pc_coordinator_names_leave_no_state_on_the_participant(secure, what):
     async with attacked(secure) as (cluster, stub):

@@ -221,7 +221,7 @@ async def honest(cluster, done):
         await anyio.sleep(0.02)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("who", ["stranger", "stranger to a secured cluster", "member", "member of a secured cluster"])
 async def test_honest_transactions_commit_while_a_node_receives_fuzzed_messages(who, seed, caplog):
