@@ -1,13 +1,15 @@
 """``scan()`` and ``watch()`` on a member of a Raft group."""
 
+from dataclasses import dataclass, field
 from decimal import Decimal
+from typing import Any
 
 import anyio
 import pytest
 
 from orbit_net._actors.replicated import states, view
 from orbit_net._base.aio import slices
-from orbit_net.actors import stored_as
+from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, Overloaded
 from support.group_actors import Purse, Wallet, states_of
 
@@ -96,3 +98,54 @@ async def test_watch_of_a_whole_type_has_the_actor_without_a_key_and_no_other_ty
     await group.actor(Neighbour, "eu-ann").deposit(ONE)
     await group.actor(Wallet).deposit(ONE)
     assert await anext(changes) == (None, Purse(Decimal(2)))
+
+
+@dataclass
+class Charge:
+    amount: int
+
+
+@dataclass
+class Refund:
+    amount: int
+
+
+@dataclass
+class OldLedger:
+    cents: int = 0
+    entries: list[Charge | Refund] = field(default_factory=list)
+
+
+@dataclass
+class Ledger:
+    euros: Decimal = Decimal(0)
+    entries: list[Charge | Refund] = field(default_factory=list)
+    notes: Any = None
+    added: tuple[int, int] = (1, 2)
+
+
+async def test_scan_yields_the_upgraded_state_that_a_method_sees_and_shares_nothing_with_its_step(actor_cluster):
+    notes = {"tags": ["old"]}
+
+    @stored_as("Book")
+    class OldBook(Actor[OldLedger]):
+        async def store(self) -> None:
+            self.state = OldLedger(1250, [Refund(1), Charge(2)])
+
+    def upgrade(data):
+        return {"euros": str(Decimal(data.pop("cents")) / 100), "notes": notes, **data}
+
+    class Book(Actor[Ledger]):
+        schema_version = 2
+        upgrade_steps = {1: upgrade}  # noqa: RUF012
+
+        async def read(self) -> Ledger:
+            return self.state
+
+    group = await actor_cluster(OldBook, group=True)
+    await group.actor(OldBook, "ann").store()
+    await group.restart(Book)
+    scanned = (await states_of(group, Book))["ann"]
+    assert scanned == await group.actor(Book, "ann").read() == Ledger(Decimal("12.5"), [Refund(1), Charge(2)], notes)
+    scanned.notes["tags"].clear()
+    assert notes == {"tags": ["old"]}

@@ -196,7 +196,11 @@ class StateCodec:
 
     def known(self, data: Any) -> Any:
         """Return the JSON value of a record with all defaults, and without the fields that the class lacks."""
-        return read_own_json(self._write_new(visiting(UnknownFields(), within, "state", self._decode, data)).text)
+        return read_own_json(self._write_new(self.decoded(data)).text)
+
+    def decoded(self, data: Any) -> Any:
+        """Return a new object for the JSON value of a record, without the fields that the class lacks."""
+        return visiting(UnknownFields(), within, "state", self._decode, data)
 
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()

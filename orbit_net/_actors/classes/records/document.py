@@ -134,9 +134,15 @@ def parse_record(data: bytes) -> dict[str, Any]:
     return stored
 
 
+def stored_state(stored: Mapping[str, Any]) -> tuple[Any, int]:
+    """Return the tagged JSON of a parsed record's state, and its schema version. Raises :class:`Mismatch`."""
+    with expecting_document():
+        return with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
+
+
 def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Document:
     """Convert a parsed record, and upgrade its state. Raises :class:`Mismatch`, or the error of an upgrade step."""
+    state, version = stored_state(stored)
     with expecting_document():
-        state, version = with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
         reminders, receipts = read_reminders(stored), read_receipts(stored)
     return Document(None if state is None else definition.upgraded(state, version), reminders, receipts)

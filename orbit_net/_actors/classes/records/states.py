@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
-from orbit_net._actors.classes.records.document import parse_record, read_document
+from orbit_net._actors.classes.records.document import parse_record, stored_state
 from orbit_net._base.strict_json import read_json
 from orbit_net.errors import ConfigurationError, DecodeError
 
@@ -29,12 +29,13 @@ def state_reader(actor_type: type | str) -> Callable[[str, str], Any]:
 def _read(definition: ActorDefinition, actor: str, text: str) -> Any:
     try:
         record = parse_record(text.encode())
-        if record["state"] is not None and record["schema"] > definition.version:
-            raise Mismatch(f"it has schema version {record['schema']}: give this program the class of that version")
-        stored = read_document(record, definition).state or definition.state.default()
-        try:
-            return definition.state.read(stored)
-        except Mismatch:  # a newer class may have added fields
-            return definition.state.read(stored, UnknownFields())
+        state, version = stored_state(record)
+        if state is None:
+            return definition.state.read(definition.state.default())
+        if version > definition.version:
+            raise Mismatch(f"it has schema version {version}: give this program the class of that version")
+        if version < definition.version:  # through text, so that the state shares no object with an upgrade step
+            return definition.state.read(definition.upgraded(state, version), UnknownFields())
+        return definition.state.decoded(state)
     except Mismatch as error:
         raise DecodeError(f"cannot read the stored state of {actor}: {error}") from None
