@@ -10,6 +10,7 @@ from pathlib import Path
 _HERE = Path(__file__).resolve().parent
 _PROTOS = _HERE.parents[1] / "protos"
 _ORBIT = ("shared", "transactions", "consensus")
+_ETCD = ("etcdserverpb/rpc.proto", "authpb/auth.proto", "mvccpb/kv.proto")
 _TYPES = ("string", "int64", "bool", "double")
 
 
@@ -41,7 +42,7 @@ def generate(folder: Path, *, large: bool) -> None:
         ["orbit_net.cli", "gen", f"--out={folder}/ours", *protos],
         ["orbit_net.cli", "gen", f"--out={folder}/arrays", "--arrays=shop.Vector.values", f"{folder}/shop.proto"],
         [*protoc, *protos],
-        [*protoc, f"-I{_PROTOS}", *orbit],
+        [*protoc, f"-I{_PROTOS}", *orbit, *_ETCD],
     ):
         arguments = [sys.executable, "-m", *command, f"-I{folder}"]
         subprocess.run(arguments, cwd=_HERE.parents[1], stdout=subprocess.DEVNULL, check=False)

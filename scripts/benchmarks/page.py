@@ -11,7 +11,7 @@ from typing import Any
 
 from .repetitions import Samples
 from .sections import LOADS
-from .whole import embedded_rows
+from .whole import embedded_rows, group_rows, store_rows
 
 Cell = Callable[[Samples, str], str]
 """Returns a column's text for a peer. Raises KeyError if that was not measured."""
@@ -101,9 +101,9 @@ Each protocol had four callers with TLS and four without. The test ran on loopba
 bench` does not repeat this measurement. To repeat it, run `RELOADS=200 pytest -s tests/interop/test_nginx_reload.py -k
 asyncio`.
 """
-_MAIN = ("transports", "expected", "warm-up", "typical", "raft", "raft-restart", "transactions", "embedded")
+_MAIN = ("transports", "expected", "warm-up", "typical", "stores", "group", "raft-restart", "transactions")
 """The sections of the first page. They include cases in which a peer wins, and the page links to more of those."""
-_TRANSPOSED = ("embedded",)
+_TRANSPOSED = ("stores", "group", "embedded")
 """The sections with so many workloads that those are the rows."""
 _SIDES = ("cpu_us", "server_us")
 
@@ -611,19 +611,40 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         before they exit.""",
         {"stall, median": _median_stall, "stall, worst": _worst_stall, "failed writes": _failed_calls},
     ),
-    "raft-cpu": (
-        "The CPU time of Raft",
-        """The table shows the CPU time of three nodes together, each in its own process. They are idle, or 64 writers
-        in the leader's process set values of 100 bytes. Election timeouts are 2 to 3.4 s. Heartbeats have each
-        library's default interval: 50 ms in orbit_net, and 100 ms in PySyncObj.
+    "stores": (
+        "Beside PySyncObj and etcd",
+        """Each store runs as three processes. A cell has the CPU time of all its processes for one call, with the
+        callers and the heartbeats, and then the calls per second. A row names the call, the number of callers, and
+        their process.
 
-        PySyncObj does not sync its log before it acknowledges entries, so the benchmark adds a sync for each batch. By
-        default it sends entries with the next heartbeat, which limits its rate.""",
-        {
-            "idle, CPU per second": _relative("idle", ["total_us"], " ms", per=1_000),
-            "CPU per write": _relative("many", ["total_us"]),
-            "writes/s": _relative("many", ["rate"], ""),
-        },
+        - A *transfer* moves one unit between two accounts, unless that overdraws one. In orbit_net it is a
+          `@transactional` method of an actor class. The refusal and the sums are checked.
+        - A *put* stores 100 characters, and a *read* is a linearizable read of those.
+
+        orbit_net has its default settings, and syncs its log before it acknowledges an entry, as etcd does.
+
+        No setting of PySyncObj suits all rows. So each repetition runs three, and keeps the lowest CPU time and the
+        highest rate: as shipped, where entries leave with the heartbeat every 100 ms; with a heartbeat and a tick of 5
+        ms; and unbatched. Idle, it is as shipped. It has no read index, so a read is a command. It never syncs its
+        journal, and can lose acknowledged writes in a power failure. Its first column adds that sync. Even then it
+        does not sync its votes or snapshots, and has no checksums. It has no client for other processes.
+
+        etcd's callers are always in a fourth process, on `grpc.aio`, and call the leader unless the row names a
+        follower. etcd cannot compute in a transaction, so that client remembers the balances. A transfer is then one
+        `Txn`, which is etcd's best case.""",
+        {work: partial(_cost_and_rate, work) for work in store_rows.ROWS}
+        | {"idle, CPU per second": _value(store_rows.IDLE, ["total_us"], " ms", per=1_000)},
+    ),
+    "group": (
+        "Actor classes through each interface",
+        """Three `EmbeddedNode`s run actor classes in three processes, with default settings. A cell has the CPU time
+        of the nodes and the caller for one call, and then the calls per second. A row has one caller unless it names
+        more.
+
+        The callers of a *node* are tasks of the leader. Those of a *client* are in a fourth process, and so are the
+        threads of the *blocking* client. Each command is a new process. A payment changes two wallets, and a row of a
+        state is a dataclass with five fields. The nodes and the async client run on the column's event loop.""",
+        {work: partial(_cost_and_rate, work) for work in group_rows.ROWS},
     ),
     "transactions": (
         "Whole transactions",

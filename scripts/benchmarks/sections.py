@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from .isolation import inputs
-from .whole import embedded_rows
+from .whole import embedded_rows, group_rows, store_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +74,7 @@ _TRANSPORTS = [
 _ON_PYPY = _loops("PyPy", "benchmarks.transports.orbit", pypy=True)
 _BULK = ("pipelined-64kib", "pipelined-1mib")
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
+_IN_PROCESS = (*(work for work, row in store_rows.ROWS.items() if row.place != "client"), store_rows.IDLE)
 LOADS = ("0.8", "2", "5")
 
 
@@ -283,14 +284,25 @@ SECTIONS = {
         max_repetitions=7,
         warms_up=False,
     ),
-    "raft-cpu": Section(
-        ("idle", "many"),
+    "stores": Section(
+        (*store_rows.ROWS, store_rows.IDLE),
         [
-            Peer("PySyncObj", "benchmarks.whole.store", argument="store_pysyncobj"),
-            *_loops("orbit_net", "benchmarks.whole.store", argument="store_orbit"),
+            *_loops("orbit_net", "benchmarks.whole.store_orbit:CLUSTER", argument="store_orbit"),
+            *(
+                Peer(label, "benchmarks.whole.store_pysyncobj:CLUSTER", argument=kind, only=_IN_PROCESS)
+                for label, kind in (("PySyncObj", "store_pysyncobj sync"), ("PySyncObj, no sync", "store_pysyncobj"))
+            ),
+            Peer("etcd", "benchmarks.whole.store_etcd", argument="etcd"),
         ],
-        stretch=4,
-        max_repetitions=13,
+        stretch=1.6,
+        has_protos=True,
+        max_repetitions=5,
+    ),
+    "group": Section(
+        tuple(group_rows.ROWS),
+        _loops("orbit_net", "benchmarks.whole.group", argument="group_orbit"),
+        stretch=1.6,
+        max_repetitions=5,
     ),
     "transactions": Section(
         ("one", "many", "hot"),

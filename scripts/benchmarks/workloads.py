@@ -70,6 +70,22 @@ async def repeat(
     return meter.figures()
 
 
+def repeat_in_threads(call: Callable[[int], object], threads: int, seconds: float) -> Figures:
+    """Run ``threads`` threads that each repeat ``call`` with their own number, at least once."""
+
+    def caller(number: int) -> int:
+        own = Meter(seconds)
+        while True:
+            call(number)
+            if not own.count():
+                return own.calls
+
+    meter = Meter(seconds)
+    with ThreadPoolExecutor(threads) as pool:
+        meter.calls = sum(pool.map(caller, range(threads)))
+    return meter.figures()
+
+
 async def _unary(payload: Any, callers: int, connection: Connection, seconds: float) -> Figures:
     async def call(_: int) -> None:
         check(await connection.unary(payload), payload)
@@ -78,17 +94,7 @@ async def _unary(payload: Any, callers: int, connection: Connection, seconds: fl
 
 
 async def _blocking(payload: bytes, threads: int, call: Callable[[bytes], bytes], seconds: float) -> Figures:
-    def caller(_: int) -> int:
-        own = Meter(seconds)
-        while True:
-            check(call(payload), payload)
-            if not own.count():
-                return own.calls
-
-    meter = Meter(seconds)
-    with ThreadPoolExecutor(threads) as pool:
-        meter.calls = sum(pool.map(caller, range(threads)))
-    return meter.figures()
+    return repeat_in_threads(lambda _: check(call(payload), payload), threads, seconds)
 
 
 async def _ping_pong(connection: Connection, seconds: float) -> Figures:

@@ -10,8 +10,7 @@ from benchmarks.processes import Worker
 from benchmarks.workloads import Figures, Workloads
 
 from .embedded_rows import ROWS, Row
-from .nodes import ask, cpu, started
-from .store import find_leader
+from .nodes import ask, cpu, find_leader, started
 
 
 async def _measure(nodes: list[Worker], work: str, row: Row, seconds: float) -> Figures:

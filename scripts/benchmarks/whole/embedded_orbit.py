@@ -110,7 +110,7 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
     amounts = {name: _Amount() for name in ("Replicated", "OnA", "OnB", "OnC")}
     node = EmbeddedNode(
         place.name,
-        {name: place.address(name) for name in place.hosts},
+        place.addresses(),
         data=place.folder,
         participants={**amounts, "Table": _Table()},
         hosts=_HOSTS,

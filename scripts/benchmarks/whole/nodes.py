@@ -9,6 +9,7 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass
 
+import anyio
 import sniffio
 from clusters.processes import cpu_seconds
 
@@ -36,12 +37,34 @@ class Place:
 
     def address(self, name: str | None = None) -> str:
         """Return the address of a node, by default this one."""
-        return f"{self.hosts[name or self.name]}:{PORT}"
+        return self.addresses()[name or self.name]
+
+    def addresses(self) -> dict[str, str]:
+        return addresses(self.hosts)
+
+
+def new_hosts() -> dict[str, str]:
+    """Return a loopback address for each node, in a random network."""
+    net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
+    return {name: f"{net}.{number}" for number, name in enumerate(NAMES, 1)}
+
+
+def addresses(hosts: dict[str, str]) -> dict[str, str]:
+    return {name: f"{host}:{PORT}" for name, host in hosts.items()}
 
 
 def ask(node: Worker, work: str, seconds: float = 0) -> Figures:
     """Run a workload on a node. Blocks."""
     return node.ask(limit=_LIMIT, work=work, seconds=seconds)
+
+
+async def find_leader(nodes: list[Worker]) -> Worker:
+    """Wait for a node whose command ``role`` reports that it is the leader."""
+    while True:
+        for node in nodes:
+            if ask(node, "role")["leader"]:
+                return node
+        await anyio.sleep(0.3)
 
 
 def cpu(*nodes: Worker) -> float:
@@ -50,11 +73,10 @@ def cpu(*nodes: Worker) -> float:
 
 
 @contextmanager
-def started(kind: str) -> Generator[list[Worker], None, None]:
+def started(kind: str, hosts: dict[str, str] | None = None) -> Generator[list[Worker], None, None]:
     """Run the nodes of a ``kind``, which is "MODULE" or "MODULE VARIANT", on the caller's kind of event loop."""
     module, _, variant = kind.partition(" ")
-    net = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}"
-    hosts = {name: f"{net}.{number}" for number, name in enumerate(NAMES, 1)}
+    hosts = hosts or new_hosts()
     with ExitStack() as stack:
         nodes = []
         for name in NAMES:
