@@ -29,7 +29,7 @@ pytestmark = pytest.mark.once
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs" / "deploy"
-PAGE = ROOT / "docs" / "operations" / "deployment.md"
+PAGE = ROOT / "docs" / "operations" / "orbit-node.md"
 SECRET = "0123456789abcdef" * 4
 CLOSING = 10
 """Seconds that a node has, beside the limits of its drain, to begin and to close everything."""

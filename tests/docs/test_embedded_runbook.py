@@ -1,8 +1,9 @@
-"""Each procedure of the runbook for an embedded group, run by the page's commands against its program, with security.
+"""Each procedure of the runbook, run by the page's commands against the program of deployment.md, with security.
 
 To add a procedure, write its section, and a function with ``@procedure(TITLE)``. They run in the order of this file.
 """
 
+import json
 import os
 import re
 import shutil
@@ -13,27 +14,26 @@ from pathlib import Path
 
 import pytest
 
+from orbit_net.security import ClusterSecret, ClusterSecurity
+from orbit_net.sync import connect
 from support.embedded_nodes import peers_named
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow, pytest.mark.posix("the page's commands are for a POSIX shell")]
 
-PAGE = (Path(__file__).parents[2] / "docs/operations/embedded-runbook.md").read_text("utf-8")
-PROGRAM = re.search(r"```py\n(.*?)```", PAGE, re.DOTALL)[1]
+PAGES = Path(__file__).parents[2] / "docs" / "operations"
+PAGE = (PAGES / "runbook.md").read_text("utf-8")
+PROGRAM = re.search(r"```py\n(# app.py\n.*?)```", (PAGES / "deployment.md").read_text("utf-8"), re.DOTALL)[1]
 SECTIONS = {
     section.partition("\n")[0]: [
         line.strip() for block in re.findall(r"```sh\n(.*?)\n *```", section, re.DOTALL) for line in block.splitlines()
     ]
-    for section in PAGE.split("\n## ")[1:]
+    for section in re.split(r"\n###? ", PAGE)[1:]
 }
 PROCEDURES = {}
-ACCOUNT = """
-class Account:
-    def initial(self, actor):
-        return 100
-
-    def apply(self, balance, operation):
-        return balance + operation.operation_data
+SECOND_VERSION = """(Actor[Purse]):
+    schema_version = 2
+    upgrade_steps = {1: lambda data: {"cents": data.pop("balance"), **data}}
 """
 
 
@@ -49,7 +49,10 @@ class Operator:
         self.nodes = {}
         self.commands = []
         self.values = {}
-        """What the group has acknowledged."""
+        """What the group has acknowledged, by key."""
+        self.has_state_machine = False
+        self.stored = {}
+        """The same for the state machine."""
         self._cleanup = cleanup
         self._addresses = peers_named(*"abcd")
         self._environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
@@ -80,8 +83,8 @@ class Operator:
     def ask(self, command, name, arguments=""):
         return self.run(f"orbit-net {command} --plaintext --as-node {name} {self._addresses[name]} {arguments}")
 
-    def start(self, name, program="app.py"):
-        process = subprocess.Popen([sys.executable, program], cwd=self.folder, env={**self._environment, "NODE": name})
+    def start(self, name):
+        process = subprocess.Popen([sys.executable, "app.py"], cwd=self.folder, env={**self._environment, "NODE": name})
         self.nodes[name] = self._cleanup.enter_context(process)
         self._cleanup.callback(process.kill)
 
@@ -89,6 +92,17 @@ class Operator:
         process = self.nodes.pop(name)
         process.terminate()
         assert process.wait(4 * HANG) == 0
+
+    def restart(self, name):
+        self.stop(name)
+        self.start(name)
+        self.run(f"until orbit-net health --plaintext {self._addresses[name]} --service readiness; do sleep 1; done")
+
+    def edit_program(self, old, new):
+        app = self.folder / "app.py"
+        program = app.read_text("utf-8")
+        assert old in program
+        app.write_text(program.replace(old, new), "utf-8")
 
     def lose_disk(self, name):
         process = self.nodes.pop(name)
@@ -98,12 +112,25 @@ class Operator:
 
     def verify(self):
         """Check that the group accepts a write, and that each node has all values."""
-        key = f"check/{len(self.values)}"
-        self.ask("kv put", min(self.nodes), f"{key} {len(self.values)}")
-        self.values[key] = str(len(self.values))
+        value = len(self.values) + 1
+        key = f"check{value}"
+        with self._connect(min(self.nodes)) as cluster:
+            assert cluster.ref("Wallet", key).invoke("deposit", amount=value) == value
+        self.values[key] = value
+        if self.has_state_machine:
+            self.ask("kv put", min(self.nodes), f"{key} {value}")
+            self.stored[key] = str(value)
         for name in self.nodes:
-            lines = self.ask("kv get", name, "check/ --prefix").splitlines()
-            assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.values
+            with self._connect(name) as cluster:
+                wallets = cluster.scan("Wallet", prefix="check")
+                assert {key: sum(state.values()) for key, state in wallets} == self.values  # in either version
+            if self.has_state_machine:
+                lines = self.ask("kv get", name, "check --prefix").splitlines()
+                assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.stored
+
+    def _connect(self, name):
+        secret = ClusterSecret(*self._environment["ORBIT_NET_SECURITY_SECRETS"].split(","))
+        return connect(self._addresses[name], security=ClusterSecurity(secret=secret))
 
 
 def states(status):
@@ -111,16 +138,16 @@ def states(status):
     return {row[0]: row[1:] for row in re.findall(r"^(\w) +(serving) +(\w+)", status, re.MULTILINE)}
 
 
-@procedure("Deploy")
-def deploy(operator):
-    assert operator.next(8) == 'greeting\n"hello"\n'
+@procedure("Start a new group")
+def start(operator):
+    assert operator.next(7) == "5\n"
 
 
 @procedure("Check the group")
 def check(operator):
     assert sorted(states(operator.next()).values()) == [("serving", "follower")] * 2 + [("serving", "leader")]
     with pytest.raises(RuntimeError, match="only its operators"):
-        operator.run("orbit-net kv get --plaintext 10.0.0.1:7300 greeting")
+        operator.run("orbit-net members list --plaintext 10.0.0.1:7300")
 
 
 @procedure("Restart a node")
@@ -129,6 +156,19 @@ def restart(operator):
     operator.stop("a")
     operator.next(2)
     assert states(operator.ask("status", "a", "--interval 0"))["b"] == ("serving", "leader")
+
+
+@procedure("Deploy a new version")
+def deploy_second_version(operator):
+    operator.edit_program("balance", "cents")
+    with pytest.raises(RuntimeError, match="exited with 1"):
+        operator.run(operator.commands[0])
+    operator.edit_program("(Actor[Purse]):\n", SECOND_VERSION)
+    operator.next(2)
+    for name in "abc":
+        operator.restart(name)
+    operator.next()
+    assert json.loads(operator.ask("state show", "a", "Wallet/ann --json"))["state"] == {"cents": 5}
 
 
 @procedure("Add a node")
@@ -154,6 +194,16 @@ def remove(operator):
     assert states(operator.ask("status", "a", "--interval 0 --strict")).keys() == set("abc")
 
 
+@procedure("Continue from one survivor")
+def continue_from_survivor(operator):
+    operator.run(SECTIONS["Start a new group"][1])  # without the node that was removed
+    for name in "ac":
+        operator.lose_disk(name)
+    operator.stop("b")
+    operator.next(10)
+    assert states(operator.ask("status", "a", "--interval 0 --strict")).keys() == set("abc")
+
+
 @procedure("Back up")
 def back_up(operator):
     assert operator.next(2).startswith("nodes ")
@@ -164,10 +214,9 @@ def restore(operator):
     operator.values.popitem()  # it was written after the backup
     for name in "abc":
         operator.lose_disk(name)
-    operator.run(SECTIONS["Deploy"][1])  # without the node that was removed
     operator.next(7)
-    assert operator.ask("kv get", "a", f"check/{len(operator.values)}") == ""
-    operator.ask("kv put", "a", "check/mistake 1")
+    operator.verify()
+    operator.values.popitem()  # the second restore takes it back
     restore_again_and_miss_a_node(operator)
 
 
@@ -207,28 +256,40 @@ def grow(operator):
 
 @procedure("Add a state machine")
 def add_state_machine(operator):
+    operator.edit_program("import anyio\n", "import anyio\nfrom orbit_net.raft import KeyValueStore\n")
+    operator.edit_program("security=", "state_machine=KeyValueStore(), security=")
+    operator.restart("a")
+    with pytest.raises(RuntimeError, match="none on default:b, default:c"):
+        operator.ask("kv put", "a", "early 1")
+    for name in "bc":
+        operator.restart(name)
+    operator.has_state_machine = True
+    operator.verify()
+    operator.lose_disk("c")
+    for command in (*SECTIONS["Replace a dead disk"], *SECTIONS["Back up"]):
+        operator.run(command)
     for name in "abc":
         operator.lose_disk(name)
-    operator.values.clear()
-    app = operator.folder / "app.py"
-    program = ACCOUNT + app.read_text("utf-8").replace("security=", "participants={'Account': Account()}, security=")
-    app.write_text(program, "utf-8")
-    (operator.folder / "earlier.py").write_text(program.replace("state_machine=KeyValueStore(), ", ""), "utf-8")
-    for name in "abc":
-        operator.start(name, "earlier.py")
-    operator.run(SECTIONS["Deploy"][5])
-    for name in "abc":
-        operator.stop(name)
-        operator.next(2)
-        if name == "a":
-            with pytest.raises(RuntimeError, match="none on default:b, default:c"):
-                operator.ask("kv put", "a", "early 1")
+    for command in SECTIONS["Restore"]:
+        operator.run(command)
+
+
+@procedure("Rotate the secret")
+def rotate(operator):
+    old, new = operator.run('printf %s "$ORBIT_NET_SECURITY_SECRETS"'), "the-secret-that-replaces-it"
+    for secrets in re.findall(r"^\| \d \| `([A-Z,]+)` \|", PAGE, re.MULTILINE):
+        operator.run(f"export ORBIT_NET_SECURITY_SECRETS={secrets.replace('OLD', old).replace('NEW', new)}")
+        for name in "abc":
+            operator.restart(name)
+    with pytest.raises(RuntimeError, match="secret"):
+        operator.run(f"ORBIT_NET_SECURITY_SECRETS={old} orbit-net members list --plaintext --as-node a 10.0.0.1:7300")
 
 
 def test_each_section_with_commands_has_a_procedure():
-    assert PROCEDURES.keys() == {title for title, commands in SECTIONS.items() if commands}
+    assert {title for title, commands in SECTIONS.items() if commands} <= PROCEDURES.keys() <= SECTIONS.keys()
 
 
+@pytest.mark.timeout(600)
 def test_procedures_run_all_commands_of_the_page_and_lose_no_value(tmp_path):
     with ExitStack() as cleanup:
         operator = Operator(tmp_path, cleanup)

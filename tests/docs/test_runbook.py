@@ -1,4 +1,4 @@
-"""Each procedure of the runbook and of two-phase commit, run by the pages' commands against processes under load.
+"""Each procedure of orbit-node.md and of two-phase commit, run by the pages' commands against processes under load.
 
 On one machine, a node trusts every caller unless it is told not to. So the clusters are secured, except in one run.
 """
@@ -26,11 +26,16 @@ from support.timeouts import HANG
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark.timeout(600)]
 
 PAGES = Path(__file__).parents[2] / "docs"
+RUNBOOK = (PAGES / "operations/runbook.md").read_text("utf-8")
 SECTIONS = {
     section.partition("\n")[0]: re.findall(r"^ *orbit-net (.+)$", section, re.MULTILINE)
-    for page in ("operations/runbook.md", "transports/running-transactions.md")
+    for page in ("transports/running-transactions.md", "operations/orbit-node.md")
     for section in (PAGES / page).read_text("utf-8").split("\n## ")[1:]
 }
+SECTIONS["Back up"] = [  # the page refers to the commands of runbook.md
+    command.replace(" --as-node a", "").replace("group.backup", "cluster.backup")
+    for command in re.findall(r"^orbit-net ((?:backup|snapshot status) .+)$", RUNBOOK, re.MULTILINE)
+]
 READ_ONLY = {"Check the cluster", "Where state is stored", "Before deleting a data folder", "Back up"}
 RESTARTS_ALWAYS = bool(os.environ.get("TEST_ORBIT_NET_RESTARTS"))
 """Whether all nodes restart after each procedure, and not only after the last one on a cluster."""
@@ -127,7 +132,7 @@ async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_p
         async with operator.section("Check the cluster"):
             await operator.next()
 
-        async with operator.section("Upgrade"):  # tests/releases does this with the code of a release
+        async with operator.section("Restart a node"):  # tests/releases does this with the code of a release
             await cluster.stop("a")
             await operator.next()
             await cluster.wait("a")

@@ -25,7 +25,8 @@ from support.timeouts import HANG
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
 
 PAGE = (Path(__file__).parents[2] / "docs" / "operations" / "troubleshooting.md").read_text("utf-8")
-CLASSES = dict(re.findall(r"^\| (.+?) \| `(\w+)` \| .* \|$", PAGE, re.MULTILINE))
+ERRORS = PAGE.partition("\n## Errors\n")[2].partition("\n## ")[0]
+CLASSES = dict(re.findall(r"^\| (.+?) \| `(\w+)` \| .* \|$", ERRORS, re.MULTILINE))
 
 
 async def ask(pool, target, *, service="orbit", timeout=None):
