@@ -1,4 +1,4 @@
-"""The web server of docs/transports/embedded-node.md, as printed, under uvicorn and through the runbook's procedures."""
+"""The web server of docs/transports/embedded-node.md, as printed, under uvicorn through kills and restarts."""
 
 import json
 import os
