@@ -90,7 +90,7 @@ def test_wallet_example_fails_if_a_line_of_an_upgrade_step_is_lost(folder):
 
 def test_guide_shows_the_test_of_the_wallet_example():
     source = (FOLDER / "wallet" / "test_wallet.py").read_text("utf-8")
-    assert source[source.index("STORED =") :] in (ROOT / "docs" / "cluster" / "changing-actors.md").read_text("utf-8")
+    assert source[source.index("STORED =") :] in (ROOT / "docs" / "actors" / "changing.md").read_text("utf-8")
 
 
 def test_every_example_program_is_listed_in_the_docs():
