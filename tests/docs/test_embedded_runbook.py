@@ -289,12 +289,21 @@ def test_each_section_with_commands_has_a_procedure():
     assert {title for title, commands in SECTIONS.items() if commands} <= PROCEDURES.keys() <= SECTIONS.keys()
 
 
+APART = ["Add a state machine", "Rotate the secret"]
+"""Each runs on a new group, to keep the other run short."""
+RUNS = {
+    "in order": [title for title in PROCEDURES if title not in APART],
+    **{title: ["Start a new group", title] for title in APART},
+}
+
+
 @pytest.mark.timeout(600)
-def test_procedures_run_all_commands_of_the_page_and_lose_no_value(tmp_path):
+@pytest.mark.parametrize("titles", RUNS.values(), ids=RUNS)
+def test_procedures_run_all_commands_of_the_page_and_lose_no_value(titles, tmp_path):
     with ExitStack() as cleanup:
         operator = Operator(tmp_path, cleanup)
-        for title, run in PROCEDURES.items():
+        for title in titles:
             operator.commands = list(SECTIONS[title])
-            run(operator)
+            PROCEDURES[title](operator)
             assert operator.commands == [], title
             operator.verify()
