@@ -1,4 +1,4 @@
-"""Mix the procedures of the runbook with kills, under load: ``python scripts/administer.py --seed 7 --seconds 300``."""
+"""Mix an OrbitNode's procedures with kills, under load: ``python scripts/administer.py --seed 7 --seconds 300``."""
 
 import argparse
 import random

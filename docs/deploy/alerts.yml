@@ -67,7 +67,7 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.job }} can serve calls"
-          description: "'orbit-net status' shows each node's reason. See 'No node can serve' in the runbook."
+          description: "'orbit-net status' shows each node's reason. See 'No node can serve' in 'Operating an OrbitNode'."
       - alert: OrbitNodeUnreachable
         expr: max by (job, orbit_node) (orbit_node_unreachable) == 1
         for: 1m
@@ -75,7 +75,7 @@ groups:
           severity: critical
         annotations:
           summary: "The other nodes of {{ $labels.job }} cannot connect to {{ $labels.orbit_node }}, so it takes no work"
-          description: Check its advertised address and its firewall. See 'Nodes that cannot reach each other' in the runbook.
+          description: Check its advertised address and its firewall. See 'Nodes that cannot reach each other' in 'Operating an OrbitNode'.
       - alert: OrbitNodeCannotReachPeers
         expr: max by (job, orbit_node) (orbit_node_failing_peers) > 0
         for: 2m
@@ -83,7 +83,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.orbit_node }} of {{ $labels.job }} cannot connect to {{ $value }} of the other nodes"
-          description: "'orbit-net status' names them. See 'Nodes that cannot reach each other' in the runbook."
+          description: "'orbit-net status' names them. See 'Nodes that cannot reach each other' in 'Operating an OrbitNode'."
       - alert: OrbitRaftVoterMissing
         expr: max by (job) (orbit_node_missing_voters) > 0
         for: 10m

@@ -1,4 +1,4 @@
-"""The procedures of docs/operations/runbook.md in random order, with kills at random moments, under load."""
+"""The procedures of docs/operations/orbit-node.md in random order, with kills at random moments, under load."""
 
 from __future__ import annotations
 

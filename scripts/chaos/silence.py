@@ -25,7 +25,7 @@ from orbit_net.actors import ClusterClient, connect
 _AFTER_RETURN: Final = 60.0
 _AFTER_HEALING: Final = 15.0
 _WHILE_BLOCKED: Final = 60.0
-"""The targets, in seconds: see docs/operations/runbook.md."""
+"""The targets, in seconds: see docs/operations/orbit-node.md."""
 _MINUTE: Final = 60.0
 _BRIEF: Final = 12.0
 """Seconds of an outage in the short scenarios: more than the lease and the keepalive timeout."""

@@ -30,7 +30,7 @@ _PAUSE: Final = 0.5
 _CONNECTED: Final = "all nodes reach the store"
 _CUT_OFF: Final = "one node is cut off from the store"
 _BOUNDS: Final = {_CONNECTED: LEASE + 2 * STORE_TIMEOUT + 5, _CUT_OFF: 5 * STORE_TIMEOUT + 10}
-"""Seconds for which an actor may be unavailable while the store is healthy: see docs/operations/runbook.md."""
+"""Seconds for which an actor may be unavailable while the store is healthy: see docs/operations/orbit-node.md."""
 
 
 class Availability:

@@ -8,7 +8,7 @@ chaos: .venv-full/installed ## partition, pause, kill and corrupt clusters of re
 	$(BIN)/python scripts/chaos $(SCENARIO) --seed $(SEED)
 
 administer: SECONDS = 300
-administer: .venv-full/installed ## mix the runbook's procedures with kills, on real processes under load: SEED=n SECONDS=n
+administer: .venv-full/installed ## mix an OrbitNode's procedures with kills, on real processes under load: SEED=n SECONDS=n
 	$(BIN)/python scripts/administer.py --seed $(SEED) --seconds $(SECONDS)
 
 soak: SECONDS = 180

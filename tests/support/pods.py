@@ -26,7 +26,7 @@ from support.timeouts import HANG
 
 DOCS = Path(__file__).parents[2] / "docs"
 DOCKERFILE = (DOCS / "deploy/Dockerfile").read_text("utf-8").replace("\\\n", " ")
-DEPLOYMENT = (DOCS / "operations/deployment.md").read_text("utf-8").replace("\\\n", " ")
+DEPLOYMENT = (DOCS / "operations/orbit-node.md").read_text("utf-8").replace("\\\n", " ")
 PROGRAMS = {"orbit-net": [sys.executable, "-m", "orbit_net.cli"], "python": [sys.executable]}
 
 
@@ -185,7 +185,7 @@ from orbit_net.security import ClusterSecret, ClusterSecurity
 
 async def main():
     name, peers = os.environ["NODE"], json.loads(os.environ["PEERS"])
-    security = ClusterSecurity(secret=ClusterSecret(os.environ["CLUSTER_SECRET"]))
+    security = ClusterSecurity(secret=ClusterSecret(os.environ["ORBIT_NET_SECURITY_SECRETS"]))
     options = dict(data=os.environ["DATA"], listen=os.environ["LISTEN"], security=security)
     async with EmbeddedNode(name, peers, state_machine=KeyValueStore(), **options) as node:
         await node.wait_ready()
@@ -197,7 +197,7 @@ anyio.run(main)
 
 
 def embedded(folder):
-    page = (DOCS / "transports/embedded-node.md").read_text("utf-8")
+    page = (DOCS / "operations/deployment.md").read_text("utf-8")
     [(example, listen)] = re.findall(r'`peers` such as `(.*?)`, and `listen="(.*?)"`', page)
     peers = {f"app-{n}": json.loads(example)["app-0"].replace("app-0", f"app-{n}") for n in range(3)}
     hosts = {name: address.partition(":")[0] for name, address in peers.items()}

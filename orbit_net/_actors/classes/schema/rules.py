@@ -30,7 +30,7 @@ class Verdict(Enum):
 
 
 class Rule(NamedTuple):
-    """A kind of change. docs/cluster/changing-actors.md has the table of all."""
+    """A kind of change. docs/actors/changing.md has the table of all."""
 
     verdict: Verdict
     change: str

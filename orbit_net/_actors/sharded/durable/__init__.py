@@ -1,6 +1,6 @@
 """The runtime of ``Actor`` classes: state, transactions, idempotency keys, timers and reminders.
 
-docs/cluster/durable-actors.md has the guarantees for users. They rest on these invariants:
+docs/cluster/actors.md has the guarantees for users. They rest on these invariants:
 
 - A result is sent only after the turn's changes are durable.
 - A turn runs only on durable state. So no result, error or reminder depends on a save that a failover of the store may

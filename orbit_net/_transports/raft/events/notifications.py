@@ -152,14 +152,14 @@ class EligibilityLog:
         """Log voters only, since learners normally start empty. Only the leader knows when one has caught up."""
         affected = eligibility.newcomers & membership.voters
         if affected - self._announced:
+            majority = len(membership.voters) // 2 + 1
+            counted = sorted(membership.voters - eligibility.discounted)
             _log.warning(
-                "%s: these members started with an empty log: %s; %s. Until then, a quorum needs %d of %s, or "
-                "else all members",
+                "%s: these members started with an empty log: %s; %s. Until then, a quorum needs %sall members",
                 self._name,
                 ", ".join(sorted(affected)),
                 _NEW,
-                len(membership.voters) // 2 + 1,
-                ", ".join(sorted(membership.voters - eligibility.discounted)) or "none",
+                f"{majority} of {', '.join(counted)}, or else " if len(counted) >= majority else "",
                 extra={"members_with_new_log": sorted(affected)},
             )
         admitted = (

@@ -36,7 +36,7 @@ record ``#sweep``. One node then sweeps for the whole cluster, and another can c
 hint: if two nodes sweep concurrently, they merely repeat each other's reads.
 
 A small store is swept at every hourly check. In a large one, these waits follow a deletion in the worst case. Their sum
-is the bound that docs/cluster/durable-actors.md promises:
+is the bound that docs/cluster/actors.md promises:
 
 - 24 hours until the receipts expire, by the clock of the node that sweeps;
 - the rest of a running sweep, which may have passed the actor's record just before the receipts expired;
