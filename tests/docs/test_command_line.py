@@ -63,6 +63,7 @@ def test_documented_bench_command_gets_ok_responses(command, port, capsys, monke
     assert capsys.readouterr().out.partition("Status\n")[2].split()[0] == "OK"
 
 
+@pytest.mark.release
 def test_cli_page_lists_every_command():
     table = PAGE.partition("| command |")[2].partition("\n\n")[0]
     assert sorted(set(COMMANDS) - set(re.findall(r"[\w-]+", table))) == []

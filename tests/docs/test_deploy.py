@@ -94,7 +94,7 @@ def test_dockerfile_copies_existing_files_and_installs_pinned_packages():
     assert {name.replace(".", "-") for name in wanted} - {"orbit-net"} <= {name.replace(".", "-") for name in pinned}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.anyio
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_image_command_passes_its_health_check_and_exits_0_on_sigterm(tmp_path):

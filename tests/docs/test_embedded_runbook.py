@@ -297,6 +297,7 @@ RUNS = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("titles", RUNS.values(), ids=RUNS)
 def test_procedures_run_all_commands_of_the_page_and_lose_no_value(titles, tmp_path):

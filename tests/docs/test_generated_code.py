@@ -10,7 +10,7 @@ import pytest
 
 from support.node_tools import node_tool
 
-pytestmark = [pytest.mark.once, pytest.mark.slow]
+pytestmark = [pytest.mark.once, pytest.mark.release]
 
 PAGE = (Path(__file__).parents[2] / "docs" / "grpc" / "codegen.md").read_text("utf-8")
 FILES = dict(re.findall(r"^```\w+\n(?:#|//) (\S+)\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE))

@@ -62,6 +62,7 @@ def monitored(*arguments, needs=(), path=(), **env):
     return json.loads(done.stdout)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_example_gives_linked_spans_and_exits_on_sigterm(backend, tmp_path):
     folder = shutil.copytree(ROOT / "docs/examples/profiles", tmp_path / "profiles")
@@ -77,10 +78,12 @@ def test_example_gives_linked_spans_and_exits_on_sigterm(backend, tmp_path):
     assert len(sent) == 6
 
 
+@pytest.mark.release
 def test_node_configures_the_sdk_from_the_environment():
     assert monitored("console", "-c", CALLS + NODE, needs=["opentelemetry.distro"]).count("Recv.test.Echo.Unary") == 2
 
 
+@pytest.mark.release
 def test_sentry_receives_a_handlers_exception_without_the_request():
     sent = monitored("collect", "-c", recipe("Sentry") + "sentry_sdk.flush(60)", needs=["sentry_sdk"])
     [event] = [json.loads(line) for line in sent.splitlines() if '"exception"' in line]

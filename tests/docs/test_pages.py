@@ -146,6 +146,7 @@ def test_programs_import_no_private_module():
     assert [path.name for path in [*PAGES, *DOCS.rglob("*.py")] if private.search(path.read_text("utf-8"))] == []
 
 
+@pytest.mark.slow
 def test_tests_named_in_the_docs_exist():
     tests = "\n".join(path.read_text("utf-8") for path in (DOCS.parent / "tests").rglob("test_*.py"))
     named = {name for page in [*PAGES, GUARANTEES] for name in re.findall(r"`(test_\w+)`", page.read_text("utf-8"))}

@@ -122,6 +122,7 @@ async def operating(cluster):
         await ledger.verify()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", [SecuredCluster, Cluster], ids=["secured", "open"])
 async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_path, kind):
     async with operating(kind(tmp_path)) as operator:
@@ -178,6 +179,7 @@ async def test_runbook_adds_replaces_removes_and_restores_nodes_under_load(tmp_p
                 await operator.next()
 
 
+@pytest.mark.release
 async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
     async with operating(SecuredCluster(tmp_path)) as operator:
         cluster, ledger = operator.cluster, operator.ledger
@@ -212,6 +214,7 @@ async def test_runbook_recovers_from_a_lost_disk_and_a_lost_majority(tmp_path):
         await operator.add_d("ad")
 
 
+@pytest.mark.release
 async def test_runbook_removes_a_dead_node_and_resolves_its_transaction(tmp_path):
     async with operating(SecuredCluster(tmp_path)) as operator:
         cluster, ledger = operator.cluster, operator.ledger
@@ -233,6 +236,7 @@ async def test_runbook_removes_a_dead_node_and_resolves_its_transaction(tmp_path
             await resolve_in_doubt(cluster, "c")
 
 
+@pytest.mark.release
 async def test_runbook_backup_works_after_each_node_loss_in_a_cluster_without_2pc(tmp_path):
     with SecuredCluster(tmp_path, participants=False) as cluster:
         operator = Operator(cluster, None)

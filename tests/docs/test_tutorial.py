@@ -138,7 +138,7 @@ def _timeless(text):
     return re.sub(r"in [\d.]+s", "in 0s", text)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_tutorial_commands_print_their_documented_output(tmp_path):
     assert list(PAGE.parent.glob("*.md")) == [PAGE]
     Reader(tmp_path).follow(PAGE.read_text("utf-8"))
