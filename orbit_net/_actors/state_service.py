@@ -226,7 +226,7 @@ class StateService(StateServiceBase):
         if request.page_token and token is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the page token is not that of a migration")
         if name not in schemas.schemas:
-            text = f"{self._keeper.node_id} has no class with state for {name}; connect to a node that hosts the type"
+            text = f"{self._keeper.node_id} has no class with state for {name}: check the name, or try another node"
             raise GRPCError(Status.FAILED_PRECONDITION, text)
         with reading(), _recorded():
             await schemas.admit_all(store)
@@ -237,7 +237,9 @@ class StateService(StateServiceBase):
             definition = schemas.definitions[name]
             page = await migration.migrate_page(store, name, definition, after, self._migrate)
             marks = "f" * ("f" in marks or bool(page.failures)) + "u" * ("u" in marks or page.has_unknown)
-            response = MigrateStateResponse(checked=page.checked, migrated=page.migrated, failures=page.failures)
+            response = MigrateStateResponse(
+                checked=page.checked, migrated=page.migrated, failures=page.failures, schema_version=definition.version
+            )
             if page.after:
                 response.next_page_token = f"{epoch}{marks}:{page.after}"
             elif "f" in marks:

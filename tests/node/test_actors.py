@@ -294,7 +294,10 @@ async def test_migration_needs_one_class_on_all_voters_and_retires_the_old_schem
     async with wallets(tmp_path, "ab") as nodes:
         await nodes.nodes["a"].actor(Wallet, "ann").deposit(ONE)
         migrate = partial(cli.attempt, "state migrate", nodes.peers["a"], "Wallet")
-        for name, text in (("a", "b runs another version"), ("b", "1 migrated, 0 failed. No earlier schema")):
+        for name, text in (
+            ("a", "b runs another version"),
+            ("b", "1 migrated, 0 failed. No earlier schema is left: the nodes run schema_version 2"),
+        ):
             await nodes.stop(name)
             await nodes.start(name, actors=[Upgraded])
             assert text in (await migrate())[1]

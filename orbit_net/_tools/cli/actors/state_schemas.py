@@ -46,7 +46,7 @@ from orbit_net._tools.cli.node.application import call_factory, find_application
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.node import NodeConfig, OrbitNode
-from orbit_net.proto.orbit.node import MigrateStateRequest
+from orbit_net.proto.orbit.node import MigrateStateRequest, MigrateStateResponse
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
 
@@ -218,7 +218,7 @@ def migrate(
     def counts() -> str:
         return ", ".join(f"{count} {name}" for name, count in totals.items())
 
-    async def run() -> int:
+    async def run() -> MigrateStateResponse:
         async with any_member(target, connection) as channel:
             stub, shown = StateServiceStub(channel, **connection.for_calls()), -_PROGRESS + anyio.current_time()
             while True:
@@ -228,18 +228,19 @@ def migrate(
                 totals["failed"] += len(page.failures)
                 print_lines(f"orbit-net: {failure}" for failure in page.failures)
                 if not page.next_page_token:
-                    return page.earlier_schemas
+                    return page
                 request.page_token = page.next_page_token
                 if anyio.current_time() - shown >= _PROGRESS:
                     shown = anyio.current_time()
                     print(printable(f"{actor_type}: {counts()} so far"), file=sys.stderr, flush=True)
 
     try:
-        earlier = anyio.run(run)
+        last_page = anyio.run(run)
     except RpcError as error:
         if error.status is Status.UNIMPLEMENTED:
             raise CommandError(f"{target} {NO_STATES}") from error
         raise
+    earlier = last_page.earlier_schemas
     if json:
         print(json_format.dumps({"type": actor_type, **totals, "earlier_schemas": earlier}))
     elif totals["failed"]:
@@ -251,5 +252,6 @@ def migrate(
         )
         print(printable(f"{actor_type}: {counts()}. Earlier schemas that stay: {earlier}, because {reason}"))
     else:
-        print(printable(f"{actor_type}: {counts()}. No earlier schema is left"))
+        version = f": the nodes run schema_version {last_page.schema_version}" if last_page.schema_version else ""
+        print(printable(f"{actor_type}: {counts()}. No earlier schema is left{version}"))
     return int(bool(totals["failed"]))

@@ -650,6 +650,9 @@ class MigrateStateResponse(_pb.Message, name="orbit.node.MigrateStateResponse", 
     earlier_schemas: "int" = _pb.declare(5, "uint32")
     """After the last page, the number of other schemas that the store still records."""
 
+    schema_version: "int" = _pb.declare(6, "uint32")
+    """The schema version of the node's class, to which it has converted the actors."""
+
 
 @_pb.dataclass
 class NewState(_pb.Message, name="orbit.node.NewState", pool=default_message_pool):
@@ -1113,22 +1116,22 @@ _pb.register_files(
         b"\x01 \x01(\x09R\x04type\x12\x12\x0a\x04json\x18\x02 \x01(\x09R\x04json\"e\x0a\x13CheckSchemaResponse\x12\x16"
         b"\x0a\x06errors\x18\x01 \x03(\x09R\x06errors\x12\x1a\x0a\x08warnings\x18\x02 \x03(\x09R\x08warnings\x12\x1a"
         b"\x0a\x08deployed\x18\x03 \x01(\x09R\x08deployed\"H\x0a\x13MigrateStateRequest\x12\x12\x0a\x04type\x18\x01 "
-        b"\x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\"\xb9\x01\x0a\x14MigrateStateRe"
+        b"\x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\"\xe0\x01\x0a\x14MigrateStateRe"
         b"sponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrated\x18\x02 \x01(\x0dR\x08mi"
         b"grated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_token\x18\x04 \x01(\x09R"
-        b"\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\"=\x0a\x13AcceptSchemaReq"
-        b"uest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a"
-        b"\x14AcceptSchemaResponse\"U\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16"
-        b"\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadS"
-        b"tatesResponse\x12(\x0a\x04rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current"
-        b"\x18\x02 \x01(\x08R\x09isCurrent\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a"
-        b"\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.no"
-        b"de.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateR"
-        b"equest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a"
-        b"\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.or"
-        b"bit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node"
-        b".MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.Accept"
-        b"SchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResp"
-        b"onse0\x01b\x06proto3",
+        b"\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\x12%\x0a\x0eschema_versio"
+        b"n\x18\x06 \x01(\x0dR\x0dschemaVersion\"=\x0a\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R"
+        b"\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a\x11ReadStat"
+        b"esRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix"
+        b"\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18\x01 \x03"
+        b"(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\"2\x0a\x08"
+        b"StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7"
+        b"\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.List"
+        b"ActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse"
+        b"\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N"
+        b"\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a"
+        b"\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcc"
+        b"eptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates"
+        b"\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
     },
 )

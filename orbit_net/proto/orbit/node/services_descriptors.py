@@ -134,21 +134,22 @@ FILES: tuple[bytes, ...] = (
     b"json\"e\x0a\x13CheckSchemaResponse\x12\x16\x0a\x06errors\x18\x01 \x03(\x09R\x06errors\x12\x1a\x0a\x08warnings"
     b"\x18\x02 \x03(\x09R\x08warnings\x12\x1a\x0a\x08deployed\x18\x03 \x01(\x09R\x08deployed\"H\x0a\x13MigrateStateReq"
     b"uest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\""
-    b"\xb9\x01\x0a\x14MigrateStateResponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrate"
+    b"\xe0\x01\x0a\x14MigrateStateResponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrate"
     b"d\x18\x02 \x01(\x0dR\x08migrated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_to"
-    b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\"=\x0a"
-    b"\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R"
-    b"\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R"
-    b"\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]"
-    b"\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ai"
-    b"s_current\x18\x02 \x01(\x08R\x09isCurrent\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16"
-    b"\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.no"
-    b"de.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateReque"
-    b"st\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orb"
-    b"it.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.Che"
-    b"ckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateRes"
-    b"ponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M"
-    b"\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
+    b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\x12%"
+    b"\x0a\x0eschema_version\x18\x06 \x01(\x0dR\x0dschemaVersion\"=\x0a\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18"
+    b"\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a"
+    b"\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R"
+    b"\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18"
+    b"\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\"2"
+    b"\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2"
+    b"\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.List"
+    b"ActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N"
+    b"\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bChe"
+    b"ckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState"
+    b"\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.or"
+    b"bit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.Read"
+    b"StatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -395,6 +396,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.MigrateStateResponse.failures': 'A message for each that could not be.',
     'orbit.node.MigrateStateResponse.next_page_token': 'Empty after the last page.',
     'orbit.node.MigrateStateResponse.earlier_schemas': 'After the last page, the number of other schemas that the store still records.',
+    'orbit.node.MigrateStateResponse.schema_version': "The schema version of the node's class, to which it has converted the actors.",
     'orbit.node.AcceptSchemaRequest': 'Names a change that the schema check has refused.',
     'orbit.node.AcceptSchemaRequest.type': 'The actor type.',
     'orbit.node.AcceptSchemaRequest.code': 'The code in the refusal.',
