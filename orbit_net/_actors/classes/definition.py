@@ -82,6 +82,8 @@ class MethodDefinition:
         self.returns_classes = results.has_classes
         self.returns_members = results.has_tagged_classes
         """Whether the result may have a class in a union."""
+        self.result_shape = ""
+        """The shape in the mark of its results, once that has been needed."""
 
     @cached_property
     def exact(self) -> MethodDefinition:

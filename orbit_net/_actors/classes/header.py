@@ -43,6 +43,7 @@ class Header(NamedTuple):
         origin: For a derived idempotency key, the digest of the call that has the caller's own key.
         tags: The JSON of the arguments' tags. It is not empty if a proxy has encoded arguments that have classes,
             or reads a result that has classes.
+        reads_marks: Whether a result with classes may be marked with its schema version. A proxy of 0.13 reads none.
     """
 
     slot: str = ""
@@ -58,11 +59,16 @@ class Header(NamedTuple):
     clock: str = ""
     origin: str = ""
     tags: str = ""
+    reads_marks: bool = False
 
     @property
     def caller(self) -> str:
         """The name of the process whose clock gave ``sent``. Its slots are ``name.index``."""
         return self.clock or self.slot.partition(".")[0]
+
+    def from_proxy(self, tags: str) -> Header:
+        """Return the header for a call of a proxy, whose arguments have these ``tags``."""
+        return self._replace(tags=tags, reads_marks=True) if tags else self
 
     def text(self) -> str:
         """Return the wire form."""
@@ -71,7 +77,7 @@ class Header(NamedTuple):
 
 NO_HEADER: Final = Header()
 _RARE: Final = NO_HEADER[3:]
-_TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER[:-1]))
+_TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER[:-2]))
 
 
 def read_header(text: str) -> Header:
@@ -88,6 +94,6 @@ def read_header(text: str) -> Header:
         if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not 0 <= item < 1 << 63):
             raise ValueError("an item has the wrong type or size")
     header = Header(*items[: len(NO_HEADER)])
-    if type(header.tags) is not str:
+    if type(header.tags) is not str or type(header.reads_marks) is not bool:
         raise ValueError("an item has the wrong type or size")
     return header

@@ -66,19 +66,17 @@ class DurableRef(TypedRef):
         if not self._definition.stateful or (method in self.idempotent and not self._key):
             invocation = new_invocation(Invocation, reference, method, arguments, signature)
             if tagged:
-                invocation = DurableInvocation.of(invocation, Header(tags=tagged).text())
+                invocation = DurableInvocation.of(invocation, Header().from_proxy(tagged).text())
             idempotent = method in self.idempotent
             return await self._node.invoke(invocation, timeout=self.timeout, idempotent=idempotent, via=self.via)
         if header is not None:
-            return await self._retried(method, arguments, signature, header._replace(tags=tagged) if tagged else header)
+            return await self._retried(method, arguments, signature, header.from_proxy(tagged))
         index, slot, sequence = host.take_slot(reference)
         try:
             header = Header(slot, sequence, host.now(), False, self._key)
             if late is not None:  # the turn's caller may be using its slot again
                 header = header._replace(key=late.key, derived=True, origin=late.origin)
-            if tagged:
-                header = header._replace(tags=tagged)
-            return await self._retried(method, arguments, signature, header)
+            return await self._retried(method, arguments, signature, header.from_proxy(tagged))
         finally:
             host.free_slot(reference, index, sequence)
 
@@ -122,7 +120,7 @@ class DurableRef(TypedRef):
         tagged: str,
     ) -> str:
         """Make a call within a transaction. After any failure its writes are unknown, so nothing may commit."""
-        header = transaction.header._replace(key=self._key, tags=tagged) if self._key or tagged else transaction.header
+        header = (transaction.header._replace(key=self._key) if self._key else transaction.header).from_proxy(tagged)
         reference = self.reference
         # A line of its own: the node's earlier calls of the actor may be waiting for this transaction's lock.
         place = Place()

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
+from orbit_net._actors.classes.results import json_result, read_result
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._actors.client.reference import ActorRef, arguments_text
 from orbit_net._transports.common.idempotency import check_key
@@ -50,11 +51,11 @@ class TypedRef(ActorRef):
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
         value = self._parsed(method, await self._send(method, given, signature))
         if signature is None:
-            return value
+            return json_result(self._definition, method, value) if self._key else value
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
         try:
-            return self._definition.method(method).decode_result(value, keeper)
+            return read_result(self._definition, self._definition.method(method), value, keeper)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 

@@ -13,6 +13,7 @@ import anyio
 from orbit_net._actors.classes.actor import attach
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header
+from orbit_net._actors.classes.results import result_text
 from orbit_net._actors.classes.turn import Turn, tagged
 from orbit_net._actors.replicated.documents import NewerSchema
 from orbit_net._actors.replicated.rows import RECORD
@@ -43,7 +44,7 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 _Arguments: TypeAlias = "tuple[Sequence[Any], Mapping[str, Any]]"
 
-_WITH_TAGS: Final = Header(tags="null")
+_WITH_TAGS: Final = NO_HEADER.from_proxy("null")
 
 
 class Engine(Protocol):
@@ -300,7 +301,8 @@ class Step:
             attach(actor, turn.owner)
             value = await getattr(actor, name)(*placed, **named)
             has_returned = True
-            result = actor_class.definition.method(name).result_text(value, header, turn.unknown)
+            definition = actor_class.definition
+            result = result_text(definition, definition.method(name), value, header, turn.unknown)
             document = turn.finish(None, may_save=name not in actor_class.reentrant)
         except KeyboardInterrupt:
             raise

@@ -66,7 +66,7 @@ RULES: Final = {
     "rollback": Rule(
         _WARNING,
         "the previous release cannot read what this one may save",
-        "make a backup, and stop the old nodes before such values are saved",
+        "make a backup, since a rollback then needs a restore; on OrbitNodes, also stop the old nodes first",
     ),
     "removed-type": Rule(_WARNING, "an actor class is removed", _KEEP_TYPE),
     "renamed-type": Rule(_FAILURE, "an actor class is removed, and a similar one is new", _KEEP_TYPE),

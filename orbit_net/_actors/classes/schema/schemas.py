@@ -50,6 +50,7 @@ ActorSchema: TypeAlias = dict[str, Any]
 Interface: TypeAlias = dict[str, Any]
 """The parameters of all public ``methods``, their ``results``, and the ``classes`` of both."""
 
+STATE_SHAPE: Final = "state"
 _HOOKS: Final = ("on_activate", "on_deactivate")
 _WELL_KNOWN: Final = "google.protobuf"
 
@@ -91,6 +92,21 @@ def interface_of(definition: ActorDefinition) -> Interface:
         },
         "classes": describer.classes,
     }
+
+
+def shape_of_result(definition: ActorDefinition, function: Callable[..., Any]) -> str:
+    """Return :data:`STATE_SHAPE` if a method returns the state or None, and otherwise a digest of its result's type.
+
+    A result that contains the state changes with each version, since an upgrade step may have changed only its values.
+    """
+    describer, state_type = _Describer(), state_type_of(definition.actor_class)
+    result = describer.type(get_type_hints(function).get("return", Any))
+    classes = dict(describer.classes)
+    state = describer.type(state_type)
+    if result in (state, {"union": [state, "None"]}):
+        return STATE_SHAPE
+    has_state = isinstance(state, dict) and state.get("class") in classes
+    return digest([result, classes, definition.version if has_state else 0])
 
 
 def field_names(schema: ActorSchema) -> set[str]:

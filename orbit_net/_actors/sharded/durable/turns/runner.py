@@ -25,6 +25,7 @@ from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header, read_header
 from orbit_net._actors.classes.records import schedule
 from orbit_net._actors.classes.records.document import Snapshot
+from orbit_net._actors.classes.results import result_text, unmarked
 from orbit_net._actors.sharded.durable.turns import decisions, repair_turns
 from orbit_net._actors.sharded.durable.turns.decisions import Action
 from orbit_net._actors.sharded.durable.turns.locks import GRACE, Locks, lock_seconds, retry_delay
@@ -354,6 +355,8 @@ class DurableRunner:
                 ending = decisions.after_success(before, after, header, context.fingerprint, result, now)
             else:
                 ending = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
+        elif isinstance(ending.result, InvocationValue) and not header.reads_marks:
+            ending = ending._replace(result=InvocationValue(unmarked(self.definition, method, ending.result.value)))
         return await self._execute(ending, context, before)
 
     async def _execute(self, ending: Ending, context: TurnContext, before: Document) -> InvocationResult:
@@ -404,7 +407,7 @@ class DurableRunner:
         try:
             value = await getattr(self._actor, method.name)(*positional, **named)
             returned = True
-            result = InvocationValue(method.result_text(value, context.header, context.unknown))
+            result = InvocationValue(result_text(self.definition, method, value, context.header, context.unknown))
             document = context.finish(self._actor, may_save=may_save)
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)

@@ -1,0 +1,148 @@
+"""A caller never misreads a result that another ``schema_version`` has written, on either kind of node."""
+
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from orbit_net._actors.classes.header import Header
+from orbit_net.actors import Actor, stored_as
+from orbit_net.errors import DecodeError
+
+pytestmark = pytest.mark.anyio
+
+LOOKALIKE = ["$orbit.result", 1, "state", 5]
+
+
+@dataclass
+class Note:
+    text: str = ""
+
+
+@dataclass
+class OldFee:
+    amount: int = 0
+
+
+@dataclass
+class OldPurse:
+    balance: int = 0
+    fee: OldFee = field(default_factory=OldFee)
+
+
+@stored_as("Wallet")
+class OldWallet(Actor[OldPurse]):
+    async def deposit(self, cents: int) -> OldPurse:
+        self.state = OldPurse(self.state.balance + cents, OldFee(cents))
+        return self.state
+
+    async def find(self, *, exists: bool) -> OldPurse | None:
+        return self.state if exists else None
+
+    async def fee(self) -> OldFee:
+        return self.state.fee
+
+    async def history(self) -> list[OldPurse]:
+        return [self.state]
+
+    async def note(self, text: str) -> Note:
+        return Note(text)
+
+
+@dataclass
+class Fee:
+    amount: Decimal = Decimal(0)
+
+
+@dataclass
+class Purse:
+    balance: Decimal = Decimal(0)
+    fee: Fee = field(default_factory=Fee)
+
+
+def to_euros(data):
+    return {
+        "balance": str(Decimal(data["balance"]) / 100),
+        "fee": {"amount": str(Decimal(data["fee"]["amount"]) / 100)},
+    }
+
+
+class Wallet(Actor[Purse]):
+    schema_version = 2
+    upgrade_steps = {1: to_euros}  # noqa: RUF012
+
+    async def deposit(self, cents: int) -> Purse:
+        self.state = Purse(self.state.balance + Decimal(cents) / 100, Fee(Decimal(cents) / 100))
+        return self.state
+
+    async def find(self, *, exists: bool) -> Purse | None:
+        return self.state if exists else None
+
+    async def fee(self) -> Fee:
+        return self.state.fee
+
+    async def history(self) -> list[Purse]:
+        return [self.state]
+
+    async def note(self, text: str) -> Note:
+        return Note(text)
+
+    async def echo(self, note: Note, values: list[Any]) -> list[Any]:
+        return values
+
+
+IN_EUROS = Purse(Decimal("2.5"), Fee(Decimal("2.5")))
+
+
+@pytest.fixture(params=[True, False], ids=["group", "store"])
+def old_cluster(request, actor_cluster):
+    async def start():
+        cluster = await actor_cluster(OldWallet, group=request.param)
+        assert await cluster.actor(OldWallet, "ann", idempotency_key="k").deposit(250) == OldPurse(250, OldFee(250))
+        return cluster
+
+    return start
+
+
+async def test_key_that_is_repeated_after_a_deployment_returns_the_upgraded_state(old_cluster):
+    cluster = await old_cluster()
+    await cluster.restart(Wallet)
+    assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250) == IN_EUROS
+    assert await cluster.actor(Wallet, "ann").find(exists=True) == IN_EUROS
+
+
+async def test_new_caller_upgrades_the_state_from_an_old_node(old_cluster):
+    wallet = (await old_cluster()).actor(Wallet, "ann")
+    assert await wallet.find(exists=True) == IN_EUROS
+    assert await wallet.find(exists=False) is None
+    assert await wallet.note("unchanged") == Note("unchanged")
+
+
+@pytest.mark.parametrize("method", ["fee", "history"])
+async def test_new_caller_refuses_any_other_result_that_has_changed(old_cluster, method):
+    wallet = (await old_cluster()).actor(Wallet, "ann")
+    with pytest.raises(DecodeError, match=rf"{method} ran, .* schema version 1, .* version 2"):
+        await getattr(wallet, method)()
+
+
+async def test_old_caller_refuses_a_later_state_and_reads_an_unchanged_class(old_cluster):
+    cluster = await old_cluster()
+    await cluster.restart(Wallet)
+    with pytest.raises(DecodeError, match=r"find ran, .* schema version 2, .* version 1"):
+        await cluster.actor(OldWallet, "ann").find(exists=True)
+    assert await cluster.actor(OldWallet, "ann").note("unchanged") == Note("unchanged")
+
+
+async def test_list_that_looks_like_a_mark_stays_a_list(old_cluster):
+    cluster = await old_cluster()
+    await cluster.restart(Wallet)
+    assert await cluster.actor(Wallet, "ann").echo(Note(), LOOKALIKE) == LOOKALIKE
+
+
+async def test_proxy_that_reads_no_marks_gets_a_kept_result_without_one(actor_cluster, monkeypatch):
+    cluster = await actor_cluster(Wallet)
+    await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250)
+    monkeypatch.setattr(Header, "from_proxy", lambda header, tags: header._replace(tags=tags))
+    monkeypatch.setattr("orbit_net._actors.classes.results._looks_marked", lambda _: False)
+    assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250) == IN_EUROS
