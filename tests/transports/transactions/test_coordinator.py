@@ -7,7 +7,15 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from orbit_net.errors import StorageError, TransactionAborted, TransactionError, TransactionInDoubt, TransactionRefused
+from orbit_net.directory import StaticNodeResolver
+from orbit_net.errors import (
+    ConfigurationError,
+    StorageError,
+    TransactionAborted,
+    TransactionError,
+    TransactionInDoubt,
+    TransactionRefused,
+)
 from orbit_net.model import AddressableReference, NodeId, StringKey
 from orbit_net.transactions import (
     Acknowledge,
@@ -15,6 +23,7 @@ from orbit_net.transactions import (
     Commit,
     Delivery,
     DiskLog,
+    GrpcTransactionMessageSender,
     MemoryLog,
     Prepare,
     StateKind,
@@ -269,3 +278,17 @@ async def test_coordinator_rejects_status_queries_for_another_nodes_transaction(
         with pytest.raises(TransactionRefused, match="coordinated by default:n2"):
             await coordinator.get_transaction_state(TransactionId.generate(NodeId("n2")))
         assert coordinator.report(TransactionId.generate(HERE)) is None
+
+
+def test_coordinator_refuses_a_grpc_sender_whose_override_it_would_not_call():
+    class Audited(GrpcTransactionMessageSender):
+        async def broadcast_message(self, targets, message, **options):
+            return await super().broadcast_message(targets, message, **options)
+
+    class Named(GrpcTransactionMessageSender):
+        pass
+
+    node = NodeId("a")
+    with pytest.raises(ConfigurationError, match=r"would not call Audited\.broadcast_message: .* wraps"):
+        TransactionCoordinator(node, Audited(node, StaticNodeResolver([])), log=MemoryLog())
+    assert TransactionCoordinator(node, Named(node, StaticNodeResolver([])), log=MemoryLog()).node_id == node

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from orbit_net._transports.transactions.core.messages import Vote
 from orbit_net._transports.transactions.core.refusals import is_outage
-from orbit_net._transports.transactions.sending.grpc_transport import messenger_of
+from orbit_net._transports.transactions.sending.grpc_transport import GrpcTransactionMessageSender, messenger_of
 from orbit_net._transports.transactions.sending.outages import is_unreachable
 from orbit_net._transports.transactions.transport import BroadcastResult, check_result
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -35,6 +36,11 @@ class Route:
     def __init__(self, sender: TransactionMessageSender) -> None:
         self.sender = sender
         self._messenger = messenger_of(sender)
+        if self._messenger and type(sender).broadcast_message is not GrpcTransactionMessageSender.broadcast_message:
+            raise ConfigurationError(
+                f"a coordinator would not call {type(sender).__name__}.broadcast_message: in place of a subclass, give "
+                "it a sender of your own that wraps the GrpcTransactionMessageSender"
+            )
 
     @property
     def request_timeout(self) -> float:
