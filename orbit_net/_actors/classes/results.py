@@ -63,7 +63,11 @@ def read_result(
     if version == definition.version or value is None or (is_same_shape and shape != STATE_SHAPE):
         return method.decode_result(value, keeper)
     if is_same_shape and version < definition.version:
-        return definition.state.read(definition.upgraded(value, version), UnknownFields())
+        try:
+            return definition.state.read(definition.upgraded(value, version), UnknownFields())
+        except Exception as error:  # also from an upgrade step; the caller must learn that the method has run
+            reason = error if isinstance(error, Mismatch) else f"an upgrade step raised {type(error).__name__}"
+            raise Mismatch(f"result: it cannot be upgraded from schema version {version}: {reason}") from error
     raise Mismatch(
         f"result: it is of schema version {version}, and this program's class of version {definition.version} "
         "would misread it"

@@ -134,6 +134,15 @@ async def test_old_caller_refuses_a_later_state_and_reads_an_unchanged_class(old
     assert await cluster.actor(OldWallet, "ann").note("unchanged") == Note("unchanged")
 
 
+async def test_failing_upgrade_step_reports_that_the_method_has_run(old_cluster):
+    @stored_as("Wallet")
+    class Broken(Wallet):
+        upgrade_steps = {1: lambda data: data["typo"]}  # noqa: RUF012
+
+    with pytest.raises(DecodeError, match=r"find ran, .* from schema version 1: an upgrade step raised KeyError"):
+        await (await old_cluster()).actor(Broken, "ann").find(exists=True)
+
+
 async def test_list_that_looks_like_a_mark_stays_a_list(old_cluster):
     cluster = await old_cluster()
     await cluster.restart(Wallet)
