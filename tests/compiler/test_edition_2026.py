@@ -202,6 +202,7 @@ def test_rest_lists_json_names_and_accepts_both_names():
         read_value(schema, field, "book")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_command_line_has_the_json_names_that_reflection_serves():
     index = FileIndex([DATA])

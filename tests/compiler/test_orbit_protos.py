@@ -147,6 +147,7 @@ def test_copy_of_any_release_is_recognised_by_its_place_and_not_by_its_comments(
     assert all("class NodeIdProto(" in output["orbit/shared/__init__.py"] for output in (commented, bare))
 
 
+@pytest.mark.slow
 def test_copy_with_other_comments_has_the_descriptor_and_the_encoding_of_the_installed_file(here):
     """Descriptor pools reject two files of one name unless they are equal."""
     shutil.copytree(SOURCES / "orbit/shared", "copy/orbit/shared")

@@ -47,6 +47,7 @@ async def balances(node):
     return set((await node.transactions.coordinator.snapshot([ANN, *ACCOUNTS])).values())
 
 
+@pytest.mark.slow
 async def test_services_with_different_participants_commit_together_and_keep_their_states(tmp_path):
     peers, hosts = peers_named("shop", "bank"), {"Stock": "shop", "Account": "bank"}
     for expected in (70, 40):
@@ -57,6 +58,7 @@ async def test_services_with_different_participants_commit_together_and_keep_the
             assert [shop.transactions.state(TEA), bank.transactions.state(ANN)] == [expected, expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"security": secret()}], ids=["open", "secured"])
 async def test_lost_folder_is_refused_until_it_is_replaced_and_then_the_old_one_is(tmp_path, options):
     peers = peers_named("a", "b")
@@ -74,6 +76,7 @@ async def test_lost_folder_is_refused_until_it_is_replaced_and_then_the_old_one_
                 await host("a", peers, root, ON_A, replaces=replaces, **options).open()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 async def test_node_with_a_lost_folder_waits_for_its_peer_and_stops_when_that_objects(tmp_path, caplog):
     peers = peers_named("a", "b")
@@ -93,6 +96,7 @@ async def test_node_with_a_lost_folder_waits_for_its_peer_and_stops_when_that_ob
         assert await balances(node) == {70}
 
 
+@pytest.mark.slow
 async def test_peer_that_runs_only_raft_notices_a_lost_folder(tmp_path):
     peers = peers_named("a", "b")
     async with member("b", peers, tmp_path, voters=["b"]):
@@ -102,6 +106,7 @@ async def test_peer_that_runs_only_raft_notices_a_lost_folder(tmp_path):
             await host("a", peers, tmp_path / "new", ON_A).open()
 
 
+@pytest.mark.slow
 async def test_peer_that_has_lost_its_own_folder_gets_the_claim_again(tmp_path):
     peers = peers_named("a", "b")
     await pay_once(peers, tmp_path, ON_A)
@@ -113,6 +118,7 @@ async def test_peer_that_has_lost_its_own_folder_gets_the_claim_again(tmp_path):
             await host("a", peers, tmp_path / "new", ON_A).open()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "name", "after"),
     [(ON_A, "b", ON_B), (ON_A, "a", ON_B), (ON_BOTH, "a", ON_A), (ON_A, "b", ON_BOTH), (ON_BOTH, "c", ON_A)],
@@ -126,6 +132,7 @@ async def test_node_with_other_hosts_is_refused(tmp_path, before, name, after):
             await host(name, peers, tmp_path, after).open()
 
 
+@pytest.mark.slow
 async def test_wrong_claim_is_recorded_nowhere(tmp_path):
     peers = peers_named("a", "b", "c")
     async with running([host("b", peers, tmp_path, {}), host("c", peers, tmp_path, ON_B)]):
@@ -134,6 +141,7 @@ async def test_wrong_claim_is_recorded_nowhere(tmp_path):
     assert not list(tmp_path.rglob(".hosts.json"))
 
 
+@pytest.mark.slow
 async def test_host_refuses_an_actor_that_a_running_coordinator_misplaces(tmp_path):
     peers = peers_named("a", "b", "c")
     await pay_once(peers, tmp_path, ON_BOTH)
@@ -142,6 +150,7 @@ async def test_host_refuses_an_actor_that_a_running_coordinator_misplaces(tmp_pa
             await change(outdated, *ACCOUNTS)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("impatient")
 async def test_new_node_waits_until_its_peers_list_it(tmp_path, caplog):
     peers, hosts = peers_named("a", "b"), {"Account": "a", "Stock": "b"}
@@ -153,6 +162,7 @@ async def test_new_node_waits_until_its_peers_list_it(tmp_path, caplog):
             assert node.transactions.state(TEA) == 70
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [ON_B, ON_BOTH], ids=["moved", "shared"])
 async def test_hosts_change_after_a_move_in_which_only_the_hosts_take_part(tmp_path, after):
     peers = peers_named("a", "b", "c")
@@ -165,6 +175,7 @@ async def test_hosts_change_after_a_move_in_which_only_the_hosts_take_part(tmp_p
             await host("b", peers, tmp_path / "mistyped", after).open()
 
 
+@pytest.mark.slow
 async def test_move_gives_a_new_node_its_folder(tmp_path):
     peers = peers_named("a", "b")
     await pay_once({"a": peers["a"]}, tmp_path, ON_A)
@@ -198,6 +209,7 @@ def embedded(name, peers, root):
     return host(name, peers, root, ON_BOTH)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(bare, embedded), (embedded, bare)], ids=["bare peer", "bare newcomer"])
 async def test_mistyped_folder_after_a_move_is_noticed_between_the_parts_and_a_node(tmp_path, old, new):
     peers = peers_named("a", "b")
@@ -218,6 +230,7 @@ async def test_node_warns_if_no_peer_records_its_folder(tmp_path, caplog):
     assert "a loss of its folder will go unnoticed" in caplog.text
 
 
+@pytest.mark.slow
 async def test_damaged_record_of_a_peer_is_no_agreement(tmp_path):
     peers = peers_named("a", "b")
     await pay_once(peers, tmp_path, ON_A)
@@ -249,6 +262,7 @@ async def test_claim_of_anything_but_a_peer_is_rejected(tmp_path, options, sende
     assert not list(tmp_path.rglob(".hosts.json"))
 
 
+@pytest.mark.slow
 async def test_state_of_another_hosts_actor_is_refused_and_not_initial(tmp_path):
     peers = peers_named("a", "b")
     await pay_once(peers, tmp_path, ON_BOTH)
@@ -261,6 +275,7 @@ async def test_state_of_another_hosts_actor_is_refused_and_not_initial(tmp_path)
                 other.transactions.state(account)
 
 
+@pytest.mark.slow
 async def test_node_logs_that_another_peer_responds_at_an_address(tmp_path, caplog):
     peers = peers_named("a", "b", "c")
     swapped = peers | {"b": peers["c"], "c": peers["b"]}

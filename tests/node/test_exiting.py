@@ -147,6 +147,7 @@ async def test_background_jobs_end_before_the_node_closes(tmp_path, closes_itsel
         await exit_on_failure(member("a", peers, tmp_path), background=lead).open()
 
 
+@pytest.mark.slow
 async def test_cancellation_at_any_checkpoint_frees_the_port():
     async def use():
         async with exit_on_failure(EmbeddedNode("a", peers)):

@@ -31,6 +31,7 @@ def node_with(part, name, folder):
     return EmbeddedNode(name, peers_named(name), data=folder, **{key: make() for key, make in PARTS[part].items()})
 
 
+@pytest.mark.slow
 async def test_node_refuses_the_folder_of_another_name(tmp_path):
     async with node_with("transactions", "web-1", tmp_path) as node:
         await change(node, ANN)
@@ -68,6 +69,7 @@ async def test_folder_of_an_orbit_node_is_refused(tmp_path):
         await node_with("transactions", "a", tmp_path).open()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subfolder", ["transactions", ""])
 async def test_transaction_folder_passes_from_the_parts_to_a_node_and_back(tmp_path, subfolder):
     peers = peers_named("a")

@@ -110,6 +110,7 @@ async def test_node_must_be_entered_exactly_once():
         assert is_ready(node)
 
 
+@pytest.mark.slow
 async def test_port_in_use_names_the_remedy_and_frees_the_folder(tmp_path):
     peers, both = peers_named("a"), {"participants": {"Account": Amount()}}
     async with EmbeddedNode("a", peers):

@@ -31,6 +31,7 @@ async def in_doubt(root, names, **options):
         yield nodes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_committed", [False, True])
 @pytest.mark.parametrize(
     ("names", "options"),

@@ -50,6 +50,7 @@ async def status_of(call):
     return raised.value.status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"authenticate": BearerAuthentication(verify)}], ids=["closed", "token"])
 async def test_peers_use_every_part_and_an_anonymous_client_only_checks_health(tmp_path, options):
     peers = peers_named("a", "b")
@@ -104,6 +105,7 @@ async def test_authorize_decides_on_anonymous_clients():
             await client.ref("Account", "ann").invoke("put")
 
 
+@pytest.mark.slow
 async def test_nodes_and_clients_authenticate_by_certificate(tmp_path, site):
     def security_of(name):
         pair = site.authority.issue(name, hosts=("127.0.0.1", name))

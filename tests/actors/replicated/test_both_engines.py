@@ -122,6 +122,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "arguments", "outcome", "state"), CALLS.values(), ids=CALLS)
 async def test_call_has_the_same_outcome_and_leaves_the_same_state(start, method, arguments, outcome, state):
     probe = (await start()).actor(Probe, "a")
@@ -133,6 +134,7 @@ async def test_call_has_the_same_outcome_and_leaves_the_same_state(start, method
     assert (found, await probe.read()) == (outcome, state)
 
 
+@pytest.mark.slow
 async def test_transaction_changes_both_actors_or_neither_and_survives_a_restart(start):
     cluster = await start()
     await cluster.actor(Wallet, "ann").deposit(Decimal(7))

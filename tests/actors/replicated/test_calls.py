@@ -74,6 +74,7 @@ REFUSALS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", REFUSALS)
 async def test_refused_call_changes_nothing_and_fails_no_call_beside_it(actor_cluster, method):
     group = await actor_cluster(Wallet, Rogue, group=True)

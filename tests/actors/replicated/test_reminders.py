@@ -13,6 +13,7 @@ from support.group_actors import Purse, Wallet, states_of
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_calls_wait_in_order_for_the_reminder_of_their_actor_and_others_go_on(actor_cluster):
     group = await actor_cluster(Wallet, group=True)
     ann, bob = group.actor(Wallet, "ann"), group.actor(Wallet, "bob")
@@ -33,6 +34,7 @@ async def test_calls_wait_in_order_for_the_reminder_of_their_actor_and_others_go
     assert await ann.read() == Purse(Decimal(1), ["mail", *map(str, range(100))])
 
 
+@pytest.mark.slow
 async def test_call_gets_its_turn_between_reminders_that_are_all_due(actor_cluster):
     ann = (await actor_cluster(Wallet, group=True)).actor(Wallet, "ann")
     for name in "abc":
@@ -41,6 +43,7 @@ async def test_call_gets_its_turn_between_reminders_that_are_all_due(actor_clust
     assert (await ann.read()).notes == ["a"]
 
 
+@pytest.mark.slow
 async def test_call_that_times_out_behind_a_reminder_has_not_run(actor_cluster):
     group = await actor_cluster(Wallet, group=True)
     await group.actor(Wallet, "ann").note_later("mail", 0, 10)
@@ -50,6 +53,7 @@ async def test_call_that_times_out_behind_a_reminder_has_not_run(actor_cluster):
     assert (await group.actor(Wallet, "ann").read()).notes == ["mail"]
 
 
+@pytest.mark.slow
 async def test_reminder_is_cancelled_at_its_time_limit_and_changes_nothing(actor_cluster, caplog):
     ann = (await actor_cluster(Wallet, group=True)).actor(Wallet, "ann")
     await ann.note_later("mail", 0, 100)
@@ -103,6 +107,7 @@ async def test_reminder_that_may_wait_begins_no_transaction(actor_cluster, caplo
     assert "mark that method as @transactional" in caplog.text
 
 
+@pytest.mark.slow
 async def test_more_reminders_than_may_run_together_all_fire_once(actor_cluster, monkeypatch):
     monkeypatch.setattr("orbit_net._actors.replicated.reminders._MAX_FIRING", 10)
     group = await actor_cluster(Wallet, group=True)
@@ -158,6 +163,7 @@ async def test_reminder_that_raises_even_after_its_cancellation_stops_no_node(ac
     await group.aclose()  # in virtual time, since that waits for the shielded sleep
 
 
+@pytest.mark.slow
 async def test_reminder_of_an_actor_at_the_size_limit_runs(actor_cluster):
     ann = (await actor_cluster(Emptier, group=True)).actor(Emptier, "ann")
     size = 512 * 1_024

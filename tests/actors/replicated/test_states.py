@@ -44,6 +44,7 @@ async def test_scan_has_the_order_of_keys_and_yields_objects_for_a_class_and_jso
         await states_of(group, "Walet")
 
 
+@pytest.mark.slow
 async def test_scan_is_of_one_instant_although_calls_commit_between_its_steps(group, monkeypatch):
     async def keep_paying():
         for number in range(1_000):

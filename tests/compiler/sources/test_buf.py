@@ -50,6 +50,7 @@ def test_one_module_of_a_workspace_imports_from_the_others(here, config):
     assert here.gen("api") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.wine_gap("symbolic links")
 def test_buf_module_search_follows_symlinks_without_looping(here):
     here.add({"api/buf.yaml": "version: v2", "other/a.proto": ""})

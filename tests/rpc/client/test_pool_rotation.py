@@ -63,6 +63,7 @@ async def test_pool_with_a_few_old_streams_sends_all_new_calls_to_the_new_server
             assert (await site.stub.unary(b""), await site.watch()) == (b"green", b"green")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_time")
 async def test_streams_share_expired_connections_at_the_limit_and_unary_calls_follow_dns(caplog):
     async with blue_and_green() as site:

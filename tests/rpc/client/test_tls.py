@@ -69,6 +69,7 @@ async def refusal(server_tls, client_tls, caplog, *, logged):
 # --- calls -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_all_call_types_work_over_tls_1_2_and_1_3(version, site):
     async with secured(site.for_mtls(), site.with_certificate()) as (server, _, stub):

@@ -228,6 +228,7 @@ async def test_interceptor_can_drain_its_server():
                 await server.wait_closed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["http1", "http2", "asgi"])
 @pytest.mark.parametrize("grace", [0, FOREVER, None])
 async def test_web_handler_can_drain_or_close_its_server(transport, grace):

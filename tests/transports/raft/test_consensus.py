@@ -176,6 +176,7 @@ async def test_transfer_leadership_makes_the_leader_step_down():
         await until(target.consensus.is_leader)
 
 
+@pytest.mark.slow
 async def test_only_a_leader_that_fails_is_logged_as_lost_and_not_one_that_transfers(caplog):
     async with running() as cluster:
         leader = await cluster.leader()

@@ -1515,6 +1515,7 @@ def test_stretched_timeouts_last_only_while_contact_has_gaps(gap):
     assert [net[name].leader == "a" for name in "abc"] == [bool(gap)] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_ticks_before_the_due_one_have_no_effect(seed):
     net, random, skipped = Net(learners="l"), Random(seed), 0

@@ -226,6 +226,7 @@ async def test_logless_member_whose_campaigns_end_each_election_is_named(caplog)
     assert str(C) in warning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disturbance", ["election", "transfer"])
 async def test_forwarded_commands_that_are_sent_again_keep_their_order(disturbance):
     async def disturb():
@@ -286,6 +287,7 @@ async def test_call_does_not_overtake_a_removal_that_waits_for_its_check(later):
         assert len((await cluster.leader()).get_cluster_nodes()) == left
 
 
+@pytest.mark.slow
 async def test_first_proposals_are_neither_dropped_nor_overtaken_by_a_transfer():
     async with memory_cluster(()) as cluster:
         cluster.drops = lambda message: isinstance(message, AppendEntriesRequest)

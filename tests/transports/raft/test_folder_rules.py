@@ -46,6 +46,7 @@ def write_unmarked_log(folder):
 # --- the owner -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_log_of_another_member_is_refused_and_left_to_its_owner(tmp_path):
     write_unmarked_log(tmp_path)
     async with memory_cluster([]) as cluster:
@@ -72,6 +73,7 @@ async def test_wrong_name_and_list_at_the_first_start_do_no_harm(tmp_path):
         assert raft.get_cluster_nodes() == [A, B]
 
 
+@pytest.mark.slow
 async def test_folder_without_its_visible_files_has_no_owner(tmp_path):
     write_unmarked_log(tmp_path)
     async with memory_cluster([]) as cluster:
@@ -85,6 +87,7 @@ async def test_folder_without_its_visible_files_has_no_owner(tmp_path):
 # --- the founding --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_emptied_majority_waits_for_the_voter_that_has_the_log(caplog):
     async with memory_cluster() as cluster:
         await (await cluster.leader()).propose(UserCommand("paid"))

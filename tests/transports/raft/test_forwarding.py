@@ -113,6 +113,7 @@ async def proxied(follower, leader):
         yield link
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["open", "secret", "mutual TLS"])
 async def test_any_member_takes_writes_and_reads(kind, tmp_path):
     security = SECURED if kind == "secret" else None
@@ -134,6 +135,7 @@ async def test_any_member_takes_writes_and_reads(kind, tmp_path):
         assert await members[1].kv.get("k") == "é"
 
 
+@pytest.mark.slow
 async def test_equal_commands_wait_for_the_first_election_and_get_their_own_results():
     async with running(config=FORWARD) as cluster:
         calls = [member.consensus.propose(ONE) for member in cluster for _ in range(110)]
@@ -143,6 +145,7 @@ async def test_equal_commands_wait_for_the_first_election_and_get_their_own_resu
         assert [applied.result for applied in outcomes] == [{number} for number in range(1, 331)]
 
 
+@pytest.mark.slow
 async def test_exception_of_apply_reaches_the_forwarding_caller_without_a_retry():
     async with three() as (a, _, leader):
         with pytest.raises(ProposalDropped, match="from apply"):
@@ -161,6 +164,7 @@ async def test_entry_that_is_applied_before_the_response_keeps_its_result(monkey
         assert outcomes[0].result == {1}
 
 
+@pytest.mark.slow
 async def test_command_whose_response_is_lost_with_the_connection_is_applied_once(monkeypatch):
     async with three() as (a, _, leader), proxied(a, leader) as link:
         held = HeldResponses(monkeypatch)
@@ -172,6 +176,7 @@ async def test_command_whose_response_is_lost_with_the_connection_is_applied_onc
         assert (outcomes[0].result, await leader.kv.get("total")) == ({1}, 1)
 
 
+@pytest.mark.slow
 async def test_applied_command_without_a_response_is_not_sent_to_the_next_leader(monkeypatch):
     async with three() as (a, b, leader):
         held = HeldResponses(monkeypatch)
@@ -182,6 +187,7 @@ async def test_applied_command_without_a_response_is_not_sent_to_the_next_leader
         assert (type(outcomes[0]), await b.kv.get("total")) == (OutcomeUnknown, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successor", "ab")
 async def test_calls_to_a_silent_leader_complete_under_the_next_one(successor):
     async with three() as (a, b, leader), proxied(a, leader) as link:
@@ -193,6 +199,7 @@ async def test_calls_to_a_silent_leader_complete_under_the_next_one(successor):
         assert (writes[0].result, reads, await b.kv.get("total")) == ({1}, [None], 1)
 
 
+@pytest.mark.slow
 async def test_command_that_a_snapshot_covers_has_an_unknown_outcome():
     async with three(replace(FORWARD, snapshot_threshold=2)) as (a, _, leader), proxied(leader, a) as link:
         await link.refuse()
@@ -271,6 +278,7 @@ async def test_size_and_backlog_of_queued_commands_are_limited():
             await cluster.leader()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("security", [None, SECURED], ids=["open", "secret"])
 async def test_learner_forwards_within_the_limits_of_a_plain_leader_until_it_is_removed(security):
     async with running("a", config=replace(CONFIG, core=CoreConfig(max_bytes=200)), security=security) as cluster:

@@ -38,6 +38,7 @@ async def found(node, address):
     await node.wait_leader()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commands", [1, 30], ids=["log", "snapshot"])
 async def test_new_node_learns_and_stores_the_founders_address(commands, tmp_path):
     async with served(A, [A]) as (a, at_a), served(B, [], raft.DurableStorage(tmp_path)) as (b, at_b):
@@ -94,6 +95,7 @@ async def test_wildcard_address_is_not_passed_on():
         assert not transport.reaches(A)
 
 
+@pytest.mark.slow
 async def test_timeout_names_the_learner_and_a_second_call_promotes_it():
     async with served(A, [A]) as (a, at_a), served(B, []) as (b, at_b):
         await found(a, at_a)

@@ -102,6 +102,7 @@ async def test_leader_keeps_its_term(members, hung, seconds):
         assert (leader.is_leader(), leader.get_current_term()) == (True, term)
 
 
+@pytest.mark.slow
 async def test_write_may_take_the_whole_proposal_timeout_in_virtual_time():
     async with stalled((A, B, C), [A], proposal_timeout=3_600) as cluster:
         await cluster.nodes[B].propose(UserCommand(1))
@@ -109,6 +110,7 @@ async def test_write_may_take_the_whole_proposal_timeout_in_virtual_time():
         assert cluster.nodes[A].is_leader()
 
 
+@pytest.mark.slow
 async def test_removal_of_a_healthy_node_is_refused_while_the_disk_of_another_hangs():
     async with stalled((A, B, C), [B]) as cluster:
         leader = cluster.nodes[A]

@@ -34,6 +34,7 @@ async def run(cluster, machine, *values, **options):
     await cluster.stop(A)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", ["small", "large" * 500_000], ids=["small", "spooled"])
 async def test_state_machine_that_outlives_its_node_gets_each_command_once(seed, tmp_path):
     ledger = ledger_with(seed)

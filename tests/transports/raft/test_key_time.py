@@ -59,6 +59,7 @@ async def test_key_holds_for_a_day_or_for_its_own_time(wall):
         assert await count(cluster, "for ever") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [2 * DAY, -2 * DAY])
 @pytest.mark.parametrize("threshold", [2, 10_000], ids=["from a snapshot", "from the log"])
 async def test_keys_from_before_and_after_a_step_hold_through_a_restart_and_then_expire(wall, step, threshold):
@@ -128,6 +129,7 @@ async def test_oldest_key_with_the_default_time_makes_room_after_ten_minutes(wal
     assert (retained.keys, retained.seconds // MINUTE) == (3, 15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ttl", "is_resent"), [(None, True), (5, False)])
 async def test_command_is_resent_only_while_its_key_holds(wall, ttl, is_resent):
     config = replace(BRISK, snapshot_threshold=4)

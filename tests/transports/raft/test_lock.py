@@ -45,6 +45,7 @@ class Job:
         await eventually(lambda: self.holder == node)
 
 
+@pytest.mark.slow
 async def test_follower_gets_a_lock_that_the_leader_keeps_retaking():
     async def keep_working(node):
         while True:
@@ -76,6 +77,7 @@ async def test_node_that_has_left_the_queue_delays_only_one_acquisition():
         assert waits[1] < leader.config.election_timeout[0] / 2 <= waits[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", MACHINES)
 async def test_100_waiters_enter_at_once_after_each_release_with_a_few_writes_each(machine):
     async with key_value_group(machine) as cluster:
@@ -91,6 +93,7 @@ async def test_100_waiters_enter_at_once_after_each_release_with_a_few_writes_ea
         assert "job" not in getattr(cluster.machines[leader.node_id], "store", cluster.machines[leader.node_id]).values
 
 
+@pytest.mark.slow
 async def test_first_lock_waits_for_the_upgrade_of_a_member_and_names_it_once(caplog):
     async with key_value_group() as cluster, anyio.create_task_group() as tasks:
         job, support = Job(cluster), node_of(await cluster.leader()).support
@@ -103,6 +106,7 @@ async def test_first_lock_waits_for_the_upgrade_of_a_member_and_names_it_once(ca
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_waiters_write_nothing_while_the_lock_is_held():
     async with key_value_group() as cluster, anyio.create_task_group() as tasks:
         job, leader = Job(cluster), await cluster.leader()
@@ -115,6 +119,7 @@ async def test_waiters_write_nothing_while_the_lock_is_held():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["transfer", "partition", "crash"])
 async def test_holder_keeps_the_lock_through_a_change_of_leader(fault):
     async with key_value_group() as cluster, anyio.create_task_group() as tasks:
@@ -134,6 +139,7 @@ async def test_holder_keeps_the_lock_through_a_change_of_leader(fault):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 async def test_holder_in_a_minority_is_cancelled_within_its_ttl_before_another_enters(is_leader):
     async with key_value_group() as cluster, anyio.create_task_group() as tasks:
@@ -149,6 +155,7 @@ async def test_holder_in_a_minority_is_cancelled_within_its_ttl_before_another_e
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_holders_never_overlap_under_random_partitions_and_lost_messages(seed):
     async def work(node):
@@ -173,6 +180,7 @@ async def test_holders_never_overlap_under_random_partitions_and_lost_messages(s
     assert job.losses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [4, 9, 14, 20])
 async def test_holder_whose_acquisition_is_confirmed_late_does_not_overlap_the_next(seconds):
     async with key_value_group(proposal_timeout=60) as cluster, anyio.create_task_group() as tasks:
@@ -213,6 +221,7 @@ async def test_short_waits_add_up_to_take_over_from_a_holder_whose_node_has_stop
         assert TTL <= anyio.current_time() - began < TTL + 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", MACHINES)
 async def test_holder_keeps_the_lock_through_a_snapshot_install(machine):
     async with key_value_group(machine, snapshot_threshold=5) as cluster, anyio.create_task_group() as tasks:
@@ -252,6 +261,7 @@ async def test_error_of_the_block_is_raised_as_it_is_and_releases_the_lock():
         assert await values_of(cluster, B).get("job") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ["acquiring", "waiting", "renewing"])
 async def test_lock_that_is_cancelled_at_any_checkpoint_is_free_at_once(stage):
     async def scenario(cancel):

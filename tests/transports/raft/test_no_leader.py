@@ -73,6 +73,7 @@ async def test_error_for_a_missing_leader_shows_the_election_timeout_in_seconds(
             await node.wait_leader(5)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_time")
 async def test_survivor_that_needs_the_vote_of_a_removed_node_names_the_remedy(caplog):
     async with memory_cluster([A, B, C, D]) as cluster:

@@ -1,5 +1,7 @@
 """The sans-IO check of whether an exception of ``apply`` is a command's result."""
 
+import pytest
+
 from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
 from orbit_net._transports.raft.core.outcomes import Conflict, OutcomeCheck, Verdict
 
@@ -89,6 +91,7 @@ def test_late_success_is_a_conflict_only_if_no_voter_has_confirmed_the_exception
     assert (alone.conflict, confirmed.conflict) == (Conflict(5, "c", was_skipped=True), None)
 
 
+@pytest.mark.slow
 def test_exceptions_that_are_evicted_or_exceed_a_report_are_not_taken_for_successes():
     many = range(1, 100_002)
     for index in (1, 5_000):

@@ -69,6 +69,7 @@ async def assert_all_have(cluster, values):
     await eventually(lambda: all(machine.items == values for machine in cluster.machines.values()))
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
@@ -188,6 +189,7 @@ def test_newcomer_without_a_record_of_its_leader_does_not_elect_itself():
     assert not campaigns(node)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_time")
 async def test_nodes_that_the_first_leader_adds_again_elect_nobody_where_they_were_voters():

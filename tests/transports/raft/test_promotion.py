@@ -144,6 +144,7 @@ async def test_add_node_returns_once_the_snapshot_is_restored():
         assert machine.items == list(range(12))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("slow_steps")
 async def test_voter_that_is_restoring_counts_for_commits_and_elections_but_is_not_the_successor():
     async with memory_cluster([A, B], config=COMPACTING) as cluster:

@@ -168,6 +168,7 @@ class TestOneNode:
 
 @pytest.mark.usefixtures("virtual_time")
 class TestGroup:
+    @pytest.mark.slow
     async def test_all_nodes_that_restart_together_with_new_code_keep_the_outcomes(self):
         async with memory_cluster((), transport=QueryingTransport) as cluster:
             leader = await start_group(cluster, "new")
@@ -199,6 +200,7 @@ class TestGroup:
             await eventually(lambda: "old" in cluster.machines[late].items)
             assert cluster.machines[late].items == ["old"]
 
+    @pytest.mark.slow
     @ERRORS
     async def test_empty_node_whose_code_raises_at_an_old_command_stops_after_the_voters_restarted(self, error):
         async with memory_cluster((), transport=QueryingTransport) as cluster:
@@ -211,6 +213,7 @@ class TestGroup:
             failure = await failure_of(await cluster.start(C, state_machine=Version("old", error=error)))
             assert f"at Raft entry {applied.index} on this node, but not on" in str(failure)
 
+    @pytest.mark.slow
     async def test_replay_that_a_snapshot_overtakes_shows_no_state_without_a_command_that_has_raised(self):
         states = []
 
@@ -244,6 +247,7 @@ class TestGroup:
             assert cluster.machines[late].items == history
             assert states == [history[: len(state)] for state in states]
 
+    @pytest.mark.slow
     async def test_node_that_has_stopped_at_a_command_applies_it_at_the_next_start(self):
         async with memory_cluster((), transport=QueryingTransport) as cluster:
             leader = await start_group(cluster)
@@ -270,6 +274,7 @@ class TestGroup:
             assert cluster.machines[B].items == ["stock of 100", "sold"]
 
 
+@pytest.mark.slow
 async def test_folder_has_an_exception_before_its_proposer_gets_it(tmp_path):
     async with memory_cluster((), config=REAL_TIME) as cluster:
         raft = await start_alone(cluster, Version("locked"), storage=DurableStorage(tmp_path / "running"))

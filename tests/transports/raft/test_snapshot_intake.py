@@ -197,6 +197,7 @@ def test_received_snapshot_supports_concurrent_readers(tmp_path):
         assert f" {size + 10} bytes" in repr(state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mebibytes", "is_installed"), [(4, True), (6, False)])
 async def test_default_limit_leaves_room_on_the_disk_for_two_copies(tmp_path, monkeypatch, mebibytes, is_installed):
     monkeypatch.setattr(snapshot_intake, "_MIN_LIMIT", MIB)

@@ -89,6 +89,7 @@ def test_frozen_copy_on_write_dict_is_unaffected_by_later_writes(steps):
         assert {key: value for part in parts for key, value in part.items()} == then
 
 
+@pytest.mark.slow
 def test_pickled_copy_on_write_dict_finds_its_keys_in_another_process():
     program = (
         "import pickle, sys; from orbit_net.raft import KeyValueStore; store = KeyValueStore(); "

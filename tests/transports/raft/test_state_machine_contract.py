@@ -99,6 +99,7 @@ async def write_until(raft, condition):
         await raft.propose(UserCommand(1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Whole, Lazy, Wrapped, FreezesAfterHeader, Frozen])
 async def test_each_command_counts_once_in_compaction_backup_restart_and_install(kind, db, tmp_path):
     async with memory_cluster((), config=COMPACTING) as cluster:
@@ -129,6 +130,7 @@ async def test_each_command_counts_once_in_compaction_backup_restart_and_install
             await cluster.stop(B)
 
 
+@pytest.mark.slow
 async def test_generator_that_outgrows_memory_contains_no_later_command(db, tmp_path, caplog):
     padding = [b" " * 700_000] * 5
 
@@ -154,6 +156,7 @@ async def test_generator_that_outgrows_memory_contains_no_later_command(db, tmp_
     assert "failed to" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_commands_do_not_wait_for_the_disk_to_store_a_generator(db, tmp_path):
     entered, released, excess = threading.Event(), threading.Event(), []
 

@@ -42,6 +42,7 @@ async def test_pause_longer_than_the_election_timeout_causes_no_election():
         assert not any(isinstance(message, VoteRequest) for message in sent)
 
 
+@pytest.mark.slow
 @virtual
 async def test_old_outage_does_not_delay_the_detection_of_the_next():
     async with memory_cluster() as cluster:
@@ -96,6 +97,7 @@ async def timeline(seed):
         return events.copy()
 
 
+@pytest.mark.slow
 @virtual
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_resting_nodes_send_the_same_messages_at_the_same_times_as_ticking_ones(seed, monkeypatch):

@@ -111,6 +111,7 @@ async def test_watch_yields_the_difference_after_a_snapshot_install(machine):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_watch_that_starts_in_a_partition_waits_and_yields_no_outdated_value():
     async with key_value_group() as cluster:
         await values_of(cluster, C).put("k", "old")
@@ -167,6 +168,7 @@ async def test_watch_ends_when_it_is_closed_and_is_freed_when_it_is_dropped():
         assert dropped() is None
 
 
+@pytest.mark.slow
 async def test_watch_that_is_cancelled_at_any_checkpoint_loses_and_repeats_nothing():
     numbers = count()
 
@@ -193,6 +195,7 @@ async def test_watch_that_is_cancelled_at_any_checkpoint_loses_and_repeats_nothi
     await at_every_checkpoint(prefix_read, least=3, stride=1.5)
 
 
+@pytest.mark.slow
 async def test_prefix_read_and_watch_match_a_model_under_random_writes():
     random, last = Random(1), chr(sys.maxunicode)
     keys = ["", "a", "ab", "abc", "b", "é", "a" + last, "a" + last + "z", last, last * 2]
@@ -211,6 +214,7 @@ async def test_prefix_read_and_watch_match_a_model_under_random_writes():
             assert {key: value for key, value in seen.items() if value is not None} == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [KeyValueStore, OwnCommands, OwnSnapshot])
 async def test_large_prefix_read_lets_writes_through_and_shows_one_moment(machine):
     async def write():
@@ -252,6 +256,7 @@ async def test_prefix_read_and_watch_of_a_large_store_work_in_short_steps():
         assert len(calls) < 3_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("machine", [KeyValueStore, OwnCommands])
 async def test_write_costs_the_same_beside_1000_watchers_of_other_keys(machine):
     async def cost():

@@ -416,6 +416,7 @@ async def test_cancellation_reaches_the_stream_of_its_user():
         assert [name for name, message in office.seen if MessageProto.parse(message).withdrawn] == ["bob"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "shared"])
 async def test_more_users_than_the_server_allows_streams_are_served(key, monkeypatch):
     monkeypatch.setattr(link_streams, "MAX_STREAMS", 3)

@@ -37,6 +37,7 @@ async def test_name_that_no_message_could_carry_is_refused_before_any_work(text,
         TransactionOperation(text, CHECKING, "add")
 
 
+@pytest.mark.slow
 async def test_long_key_and_any_data_still_commit():
     long = actor("b", "\U0001f600" * 100_000)
     async with running("app", "b") as world:

@@ -141,6 +141,7 @@ async def log_with(accounts):
     return votes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accounts", [ACCOUNTS, NUMBERED], ids=["text", "numbers"])
 @pytest.mark.parametrize("options", [{}, {"wrap": Cached}], ids=["static", "own"])
 async def test_added_node_is_refused_with_the_remedy(tmp_path, caplog, accounts, options):
@@ -167,6 +168,7 @@ async def test_resolver_that_assigns_on_lookup_is_not_called(tmp_path, wrap):
     assert not assigned
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_time")
 async def test_one_misplaced_state_among_many_is_logged_once_when_a_node_is_added_at_run_time(caplog):
     accounts = [orbit.AddressableReference("Account", orbit.StringKey(f"k{number}")) for number in range(300)]
@@ -214,6 +216,7 @@ async def test_hung_resolver_does_not_delay_the_start(caplog):
     assert not errors(caplog)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrap", [lambda resolver: resolver, Cached], ids=["static", "own"])
 async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_writes_it(tmp_path, caplog, wrap):
     elsewhere = placed_on(B, "ab")
@@ -229,6 +232,7 @@ async def test_type_that_is_placed_with_node_is_exempt_until_a_coordinator_write
         await node_in(tmp_path, "a", wrap(listing("ab"))).open()
 
 
+@pytest.mark.slow
 async def test_manual_states_that_the_resolver_had_placed_are_checked_until_their_type_is_pinned(tmp_path):
     async with node_in(tmp_path, "a", listing("a")) as node:
         await write(node, ACCOUNTS, manual=True)
@@ -239,6 +243,7 @@ async def test_manual_states_that_the_resolver_had_placed_are_checked_until_thei
         assert node.state(placed_on(B, "ab")[0]) == 90
 
 
+@pytest.mark.slow
 async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(tmp_path, caplog):
     async with beside_b(tmp_path, pinned=True) as node:
         await write(node, ACCOUNTS, manual=True)
@@ -252,6 +257,7 @@ async def test_pinned_states_without_their_file_are_neither_reported_nor_moved(t
         await move_states(folders(tmp_path, "ab"), listing("ab"), new=[B])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", ["abc", "a", "ac"], ids=["add", "remove", "rename"])
 async def test_move_keeps_every_state(tmp_path, caplog, after):
     await pay(tmp_path, "ab", ACCOUNTS + NUMBERED)
@@ -313,6 +319,7 @@ async def test_interrupted_move_stops_a_node_and_needs_the_same_folders(tmp_path
         await move_states(folders(tmp_path, "ab"), listing("ab"), new=[B])
 
 
+@pytest.mark.slow
 async def test_state_on_two_nodes_needs_a_choice(tmp_path):
     await pay(tmp_path, "a")
     await pay(tmp_path, "b", amount=30)
@@ -324,6 +331,7 @@ async def test_state_on_two_nodes_needs_a_choice(tmp_path):
     assert await balances(tmp_path, "ab") == [0] * 20
 
 
+@pytest.mark.slow
 async def test_move_refuses_wrong_folders_and_arguments_and_changes_nothing(tmp_path):
     await pay(tmp_path, "a", NUMBERED)
     os.mkdir(tmp_path / "b", 0o700)
@@ -377,6 +385,7 @@ async def add_c_with_a_typo(root):
     await move_states(folders(root, "ab") | {C: root / "typo"}, listing("abc"), new=[C])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrap", [lambda resolver: resolver, TwoMethods], ids=["static", "own"])
 @pytest.mark.parametrize("accounts", [ACCOUNTS, placed_on(C, "abc")], ids=["all nodes", "only c"])
 async def test_move_refuses_to_leave_out_the_folder_of_a_removed_node(tmp_path, wrap, accounts):
@@ -388,6 +397,7 @@ async def test_move_refuses_to_leave_out_the_folder_of_a_removed_node(tmp_path, 
     assert set(await balances(tmp_path, "ab", accounts)) == {0}
 
 
+@pytest.mark.slow
 async def test_nodes_that_the_last_release_has_only_listed_do_not_bind_the_hosts(tmp_path):
     await record(tmp_path, "a", listing("abc"))
     await pay(tmp_path, "ab")
@@ -413,6 +423,7 @@ async def test_host_of_other_types_may_be_left_out_and_is_logged_if_they_are_sti
     assert ("former node 'default:b'" in caplog.text) == bool(successors)
 
 
+@pytest.mark.slow
 async def test_service_with_other_types_may_be_left_out_after_a_move_with_it(tmp_path):
     stock = orbit.NodeInfo(orbit.NodeId("s"), "127.0.0.1", 1, orbit.NodeCapabilities(("Stock",)))
     item = orbit.AddressableReference("Stock", orbit.StringKey("item"))
@@ -430,6 +441,7 @@ async def test_service_with_other_types_may_be_left_out_after_a_move_with_it(tmp
     assert await balances(tmp_path, "abc") == [0] * 20
 
 
+@pytest.mark.slow
 async def test_removed_node_can_return_after_other_moves(tmp_path):
     await pay(tmp_path, "abc")
     for old, new in [("abc", "ab"), ("ab", "a"), ("ac", "ac")]:
@@ -437,6 +449,7 @@ async def test_removed_node_can_return_after_other_moves(tmp_path):
     assert await balances(tmp_path, "ac") == [0] * 20
 
 
+@pytest.mark.slow
 async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance(tmp_path, caplog):
     await add_c_with_a_typo(tmp_path)
     account = placed_on(C, "abc")[0]
@@ -452,12 +465,14 @@ async def test_node_whose_states_were_moved_to_a_mistyped_path_resets_no_balance
     assert await balances(tmp_path, "abc") == [0] * 20
 
 
+@pytest.mark.slow
 async def test_node_with_the_wrong_folder_does_not_open(tmp_path):
     await add_c_with_a_typo(tmp_path)
     with pytest.raises(ConfigurationError, match="in another folder"):
         await balances(tmp_path, "abc")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listed", ["", "c", "ab"])
 async def test_node_with_the_wrong_folder_refuses_reads_once_its_resolver_is_filled(tmp_path, listed):
     await add_c_with_a_typo(tmp_path)
@@ -472,6 +487,7 @@ async def test_node_with_the_wrong_folder_refuses_reads_once_its_resolver_is_fil
             node.state(account)
 
 
+@pytest.mark.slow
 async def test_repeated_move_refuses_the_corrected_path_while_the_states_are_in_the_mistyped_one(tmp_path):
     await add_c_with_a_typo(tmp_path)
     for new in ([C], []):
@@ -481,6 +497,7 @@ async def test_repeated_move_refuses_the_corrected_path_while_the_states_are_in_
         await move_states(folders(tmp_path, "ab"), listing("ab"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["move", "delete"])
 async def test_node_whose_folder_is_lost_can_start_again_from_the_initial_states(tmp_path, caplog, remedy):
     await add_c_with_a_typo(tmp_path)
@@ -494,6 +511,7 @@ async def test_node_whose_folder_is_lost_can_start_again_from_the_initial_states
     assert set(await balances(tmp_path, "abc", placed_on(C, "abc"))) == {100}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", ["", '{"format": 2, "value": {}}', '{"format": 1, "value": {"default:c": 7}}'])
 async def test_unreadable_record_of_hosts_stops_a_move_and_its_node_and_is_kept(tmp_path, content):
     await pay(tmp_path, "ab")

@@ -121,6 +121,7 @@ def test_transaction_id_round_trips_the_fields_that_equality_ignores():
     assert full == ID
 
 
+@pytest.mark.slow
 @given(st.sampled_from([Int32Key(42), Int64Key(42), StringKey("42")]))
 def test_integer_key_of_a_transaction_target_decodes_as_a_string_key(key):
     target = TargetConverter.to_proto(AddressableReference("Account", key))

@@ -37,6 +37,7 @@ async def slow_ledger(world, warm_up):
     return ledger
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [{}, {SAVINGS: 1}], ids=["alone", "beside-a-yes"])
 async def test_no_vote_counts_while_another_node_is_slow(warm_up, others):
     async with running("app", "b", "c", "own") as world:
@@ -48,6 +49,7 @@ async def test_no_vote_counts_while_another_node_is_slow(warm_up, others):
         assert (ledger.prepared, ledger.balance, app.coordinator.under_way) == ({}, 100, 0)
 
 
+@pytest.mark.slow
 async def test_slow_participant_is_released_before_the_caller_learns_of_a_no_vote(warm_up):
     async with running("app", "b", "c", "own") as world:
         ledger = await slow_ledger(world, warm_up)
@@ -72,6 +74,7 @@ async def test_prepare_whose_response_a_proxy_has_cut_off_is_retried():
         assert (errors, world.balance(CHECKING)) == ([], 70)
 
 
+@pytest.mark.slow
 async def test_timeout_names_only_the_participant_that_has_not_voted(warm_up):
     async with running("app", "b", "c", "own") as world:
         await slow_ledger(world, warm_up)
@@ -80,6 +83,7 @@ async def test_timeout_names_only_the_participant_that_has_not_voted(warm_up):
         assert str(CHECKING) not in str(raised.value)
 
 
+@pytest.mark.slow
 async def test_early_yes_votes_commit_with_the_slow_one(warm_up):
     async with running("app", "b", "c", "own") as world:
         ledger = await slow_ledger(world, warm_up)
@@ -87,6 +91,7 @@ async def test_early_yes_votes_commit_with_the_slow_one(warm_up):
         assert (world.balance(CHECKING), ledger.balance) == (99, 101)
 
 
+@pytest.mark.slow
 async def test_guides_sender_that_wraps_the_grpc_sender_sees_every_message(caplog):
     async def move(transaction):
         amount = await transaction.read(CHECKING) // 10

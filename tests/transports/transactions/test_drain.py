@@ -174,6 +174,7 @@ async def test_drain_of_a_second_server_leaves_the_route_to_the_listed_port():
         assert listed.connections
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ample_callback_grace")
 async def test_first_transaction_with_another_node_commits_in_a_drain_without_security():
     resolver = StaticNodeResolver([])

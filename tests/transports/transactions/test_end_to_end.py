@@ -48,6 +48,7 @@ def legacy(request):
     return request.param == "legacy"
 
 
+@pytest.mark.slow
 async def test_transfer_between_two_nodes_commits_on_both(legacy):
     async with bank("a", "b", "c", legacy=legacy) as cluster:
         state = await transfer(cluster.nodes["a"], account("b"), account("c"), 30)

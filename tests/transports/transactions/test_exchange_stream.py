@@ -336,6 +336,7 @@ async def test_transfers_apply_exactly_once_when_2pc_message_streams_are_cut():
         assert sum(cluster.balance("c", name) - 100 for name in names) == moved
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_time")
 async def test_snapshot_whose_response_is_too_large_for_the_stream_waits_for_a_locked_actor():
     class Page:

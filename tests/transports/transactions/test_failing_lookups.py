@@ -75,6 +75,7 @@ async def test_loop_of_broadcasts_whose_lookups_fail_is_cancelled(resolver, coun
         assert await is_loop_cancelled(broadcast)
 
 
+@pytest.mark.slow
 async def test_broadcast_to_many_unknown_actors_reports_each_of_them():
     async with broadcasting(EMPTY, ACTORS) as broadcast:
         for _ in range(FOREVER):

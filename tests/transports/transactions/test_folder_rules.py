@@ -146,6 +146,7 @@ async def test_relative_folder_stays_when_the_program_changes_directory(tmp_path
 # --- the owner ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["shop", "bank"], ids=["decisions", "votes"])
 async def test_folder_of_another_node_is_refused_until_its_marks_are_deleted(tmp_path, name):
     await run_and_pay(part, peers_named("shop", "bank"), tmp_path, ["bank"])
@@ -159,6 +160,7 @@ async def test_folder_of_another_node_is_refused_until_its_marks_are_deleted(tmp
         assert renamed.participants.serving
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_states", [False, True], ids=["empty", "unmarked"])
 async def test_one_start_under_a_wrong_name_does_no_harm(tmp_path, has_states):
     peers = peers_named("a")
@@ -176,6 +178,7 @@ async def test_one_start_under_a_wrong_name_does_no_harm(tmp_path, has_states):
 # --- new folders and other hosts ---
 
 
+@pytest.mark.slow
 async def test_host_without_its_volume_is_refused(tmp_path, start):
     peers = peers_named("a", "b")
     await run_and_pay(start, peers, tmp_path, "b")
@@ -183,6 +186,7 @@ async def test_host_without_its_volume_is_refused(tmp_path, start):
         assert "in another folder" in await refusal_of(start("b", peers, tmp_path / "empty", "b"))
 
 
+@pytest.mark.slow
 async def test_host_without_its_volume_stops_once_its_resolver_is_filled(tmp_path):
     peers = peers_named("a", "b")
     await run_and_pay(part, peers, tmp_path, "b", is_filled_later=True)
@@ -200,6 +204,7 @@ async def test_host_with_a_new_folder_reports_no_state_before_its_peers_respond(
             node.state(ANN)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_filled_later", [False, True])
 async def test_host_with_states_waits_for_no_peer(tmp_path, is_filled_later):
     peers = peers_named("a", "b")
@@ -216,6 +221,7 @@ async def test_host_does_not_wait_for_a_peer_to_list_it(tmp_path):
         assert node.state(ANN) == 90
 
 
+@pytest.mark.slow
 async def test_further_host_is_refused_by_a_peer_with_the_former_list(tmp_path):
     peers = peers_named("a", "b", "c")
     former = {name: peers[name] for name in "ab"}
@@ -224,6 +230,7 @@ async def test_further_host_is_refused_by_a_peer_with_the_former_list(tmp_path):
         assert "move_states" in await refusal_of(part("c", peers, tmp_path, "bc"))
 
 
+@pytest.mark.slow
 async def test_further_host_is_refused_by_a_host_that_has_its_states_but_no_record(tmp_path):
     peers = peers_named("a", "b")
     await run_and_pay(part, {"a": peers["a"]}, tmp_path, "a", ACCOUNTS)
@@ -232,6 +239,7 @@ async def test_further_host_is_refused_by_a_host_that_has_its_states_but_no_reco
         assert "default:a stores" in await refusal_of(part("b", peers, tmp_path, "ab"))
 
 
+@pytest.mark.slow
 async def test_host_that_is_dropped_from_the_list_resets_no_state(tmp_path):
     peers = peers_named("a", "b")
     await run_and_pay(part, peers, tmp_path, "ab", ACCOUNTS)
@@ -240,6 +248,7 @@ async def test_host_that_is_dropped_from_the_list_resets_no_state(tmp_path):
             await node.coordinator.snapshot(ACCOUNTS, within=0.01)
 
 
+@pytest.mark.slow
 async def test_program_that_chooses_the_nodes_itself_can_add_a_host(tmp_path):
     everyone = peers_named("a", "b", "c")
     for hosts, balance in (("ab", 90), ("abc", 80)):
@@ -255,6 +264,7 @@ async def test_program_that_chooses_the_nodes_itself_can_add_a_host(tmp_path):
             assert {a.state(account) for account in ACCOUNTS} == {balance}
 
 
+@pytest.mark.slow
 async def test_prepare_without_a_log_is_refused_on_the_wrong_host_of_a_type_that_is_not_pinned(tmp_path):
     """Such a Prepare may be from Orbit-RS, whose resolver places actors by other rules."""
     async with all_of(part, peers_named("a", "b"), tmp_path, "ab") as [a, _]:
@@ -265,6 +275,7 @@ async def test_prepare_without_a_log_is_refused_on_the_wrong_host_of_a_type_that
             assert (vote.kind is VoteKind.YES, "pinned=True" in str(vote)) == (is_own, not is_own)
 
 
+@pytest.mark.slow
 async def test_copy_of_a_running_folder_is_refused_after_later_commits_but_a_crash_is_not(tmp_path, monkeypatch, start):
     monkeypatch.setattr("orbit_net._transports.transactions.claims.agreement._REPEAT", 0.02)
     peers, live = peers_named("a", "b"), tmp_path / "live"
@@ -292,6 +303,7 @@ async def test_copy_of_a_running_folder_is_refused_after_later_commits_but_a_cra
             assert node.state(ACCOUNTS[0]) == 90
 
 
+@pytest.mark.slow
 async def test_state_of_another_hosts_actor_is_refused(tmp_path, start):
     async with all_of(start, peers_named("a", "b"), tmp_path, "ab") as nodes:
         await pay(nodes[0], *ACCOUNTS)
@@ -329,6 +341,7 @@ async def back_up_and_run_on(start, peers, root):
     await run_and_pay(start, peers, root / "live", "b")
 
 
+@pytest.mark.slow
 async def test_older_copy_is_refused_until_its_loss_is_accepted(tmp_path, start):
     peers = peers_named("a", "b")
     await back_up_and_run_on(start, peers, tmp_path)
@@ -342,6 +355,7 @@ async def test_older_copy_is_refused_until_its_loss_is_accepted(tmp_path, start)
         assert "remove that argument" in await refusal_of(start("b", peers, tmp_path / "live", "b", replaces=lost))
 
 
+@pytest.mark.slow
 async def test_older_copy_that_starts_first_votes_for_no_peer_that_knows_better(tmp_path):
     peers = peers_named("a", "b")
     await back_up_and_run_on(part, peers, tmp_path)
@@ -350,6 +364,7 @@ async def test_older_copy_that_starts_first_votes_for_no_peer_that_knows_better(
             await pay(a, ANN)
 
 
+@pytest.mark.slow
 async def test_refused_copy_is_not_recorded_by_a_peer_that_has_missed_the_later_start(tmp_path, start):
     peers, live = peers_named("a", "b", "c"), tmp_path / "live"
     await back_up_and_run_on(start, peers, tmp_path)
@@ -360,6 +375,7 @@ async def test_refused_copy_is_not_recorded_by_a_peer_that_has_missed_the_later_
             assert node.state(ANN) == 80
 
 
+@pytest.mark.slow
 async def test_folders_that_are_restored_together_are_accepted(tmp_path, start):
     peers = peers_named("a", "b")
     await back_up_and_run_on(start, peers, tmp_path)
@@ -367,6 +383,7 @@ async def test_folders_that_are_restored_together_are_accepted(tmp_path, start):
     assert await run_and_pay(start, peers, tmp_path / "live", "b") == {80}
 
 
+@pytest.mark.slow
 async def test_move_refuses_an_older_copy_and_makes_earlier_copies_older(tmp_path):
     peers, live = peers_named("a", "b"), tmp_path / "live"
     await back_up_and_run_on(embedded, peers, tmp_path)

@@ -309,6 +309,7 @@ async def test_broadcast_sends_one_concurrent_request_per_node():
         assert (await sender.broadcast_message([], Commit(ID))).deliveries == {}
 
 
+@pytest.mark.slow
 async def test_broadcast_is_split_into_requests_of_at_most_1000_targets():
     node = Scripted()
     targets = [actor("a", number) for number in range(2_001)]

@@ -147,6 +147,7 @@ async def running(*, batches=True, **pool_options):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("batches", [False, True])
 @pytest.mark.parametrize("breaker", [None, BreakerPolicy(isolation=1.0), BreakerPolicy()], ids=["none", "1s", "5s"])
 async def test_healthy_participant_votes_only_a_few_times_in_an_outage(breaker, batches):
@@ -158,6 +159,7 @@ async def test_healthy_participant_votes_only_a_few_times_in_an_outage(breaker, 
         assert world.accounts["a"].votes == world.nodes["a"].coordinator.under_way <= MAX_VOTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 4, 25])
 async def test_call_commits_with_its_next_attempt_once_the_circuit_admits_it(seconds):
     async with running(breaker=BreakerPolicy(isolation=1.0)) as world:
@@ -167,6 +169,7 @@ async def test_call_commits_with_its_next_attempt_once_the_circuit_admits_it(sec
         assert world.accounts["a"].votes <= MAX_VOTES
 
 
+@pytest.mark.slow
 async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_when_it_returns():
     async with running() as world:
         world.own.is_down = True
@@ -180,6 +183,7 @@ async def test_calls_for_a_database_that_is_down_share_their_probes_and_commit_w
         assert world.own.queries <= 10 * 20 + 1
 
 
+@pytest.mark.slow
 async def test_long_outage_costs_transact_few_attempts_and_ends_it_in_its_time():
     async with running() as world:
         world.network.down.add("b:1")
@@ -204,6 +208,7 @@ async def test_loop_that_turns_to_another_actor_after_some_attempts_keeps_its_pa
         assert world.nodes["c"].state(C) == 101
 
 
+@pytest.mark.slow
 async def test_probes_do_not_open_the_circuit_in_a_short_outage():
     async with running(breaker=BreakerPolicy(isolation=30)) as world:
         world.network.down.add("b:1")
@@ -256,6 +261,7 @@ async def test_refusal_is_reported_before_a_later_read_whose_node_has_stopped():
         assert raised.value.refusal == "not enough money"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retryable", [False, True])
 async def test_last_attempt_in_an_outage_reports_the_refusal_of_a_healthy_participant(retryable):
     async with running() as world:
@@ -314,6 +320,7 @@ async def test_probes_need_no_connection_of_their_own():
         assert [event.target for event in opened].count("b:1") == 1
 
 
+@pytest.mark.slow
 async def test_probes_end_with_the_last_call_that_waits():
     async with running() as world:
         world.own.is_down = True
@@ -324,6 +331,7 @@ async def test_probes_end_with_the_last_call_that_waits():
         assert world.own.queries == queries > 0
 
 
+@pytest.mark.slow
 async def test_failing_lookup_makes_a_healthy_participant_vote_only_a_few_times():
     async with running() as world:
         world.resolver.failing.add(B)
@@ -332,6 +340,7 @@ async def test_failing_lookup_makes_a_healthy_participant_vote_only_a_few_times(
         assert world.accounts["a"].votes <= MAX_VOTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moved", ["node", "actor"])
 async def test_call_commits_when_the_node_or_the_actor_returns_in_another_place(moved):
     async with running() as world:

@@ -28,6 +28,7 @@ async def prepared(world, **options):
     return prepare.transaction_id
 
 
+@pytest.mark.slow
 async def test_vote_holds_without_a_warning_within_the_timeout_of_its_prepare(caplog):
     async with running("app", "b", "c") as world:
         identity = await prepared(world, timeout=300.0)
@@ -37,6 +38,7 @@ async def test_vote_holds_without_a_warning_within_the_timeout_of_its_prepare(ca
     assert not warnings_in(caplog)
 
 
+@pytest.mark.slow
 async def test_vote_holds_across_a_restart_of_the_sender_between_two_commits():
     async with running("app", "b", "c") as world:
         identity = await prepared(world)

@@ -194,6 +194,7 @@ async def outcomes_of_scripts(*, in_one_phase):
         return outcomes, script.seen, logs.writes("a")[0] - before
 
 
+@pytest.mark.slow
 async def test_one_phase_gives_the_results_errors_and_states_of_two_phases():
     outcomes, seen, decisions = await outcomes_of_scripts(in_one_phase=True)
     plain_outcomes, plain_seen, plain_decisions = await outcomes_of_scripts(in_one_phase=False)
@@ -203,6 +204,7 @@ async def test_one_phase_gives_the_results_errors_and_states_of_two_phases():
     assert 20 < plain_decisions < 100
 
 
+@pytest.mark.slow
 async def test_crash_at_each_step_of_the_disk_keeps_all_or_nothing_and_every_acknowledged_commit(tmp_path):
     kept = set()
     for step in count():
@@ -224,6 +226,7 @@ async def test_crash_at_each_step_of_the_disk_keeps_all_or_nothing_and_every_ack
     assert kept == {('{"balance":90}', '{"balance":110}'), ('{"balance":89}', '{"balance":111}')}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", [False, True], ids=["written", "lost"])
 async def test_nothing_reveals_a_commit_before_it_is_durable(tmp_path, fails):
     files, commits, others = HeldFiles(), [], []
@@ -277,6 +280,7 @@ async def test_commits_in_flight_count_towards_max_transactions(tmp_path):
         assert await balances(coordinator, A1, A2) == [99, 101]
 
 
+@pytest.mark.slow
 async def test_cancellation_at_each_checkpoint_leaves_all_or_nothing_and_no_lock(tmp_path):
     async def call(scope, done):
         with scope:
@@ -365,6 +369,7 @@ async def test_process_whose_address_leads_to_another_does_not_commit_on_its_own
             assert first.balance("a", 1) == 100
 
 
+@pytest.mark.slow
 async def test_operation_that_no_message_could_carry_aborts_as_in_two_phases():
     async with connected() as (nodes, coordinator, _):
         data = {"amount": 1, "padding": "x" * txnet.TRANSPORT.max_message_size}
@@ -445,6 +450,7 @@ async def test_snapshot_of_one_host_writes_nothing(host):
         assert (logs.writes("a"), logs.writes("b")) == before
 
 
+@pytest.mark.slow
 async def test_snapshots_among_transfers_of_both_kinds_are_consistent_and_current(tmp_path):
     acknowledged = 0
 
@@ -471,6 +477,7 @@ async def test_snapshots_among_transfers_of_both_kinds_are_consistent_and_curren
         assert await balances(coordinator, A1, A2) == [55, 145]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_time")
 async def test_snapshot_succeeds_if_the_connection_is_lost_at_any_step():
     for steps in range(12):
@@ -487,6 +494,7 @@ class Large:
         return {"1": "x" * 70_000, "2": "\ud800"}[str(actor.key)]
 
 
+@pytest.mark.slow
 async def test_snapshot_returns_large_and_unusual_states_and_reports_a_failing_initial():
     async with connected() as (nodes, coordinator, _):
         nodes.nodes["b"].participants._host._behaviours["Account-b"] = Large()

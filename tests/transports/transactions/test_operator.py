@@ -45,6 +45,7 @@ async def balance_after_the_volume_returns(world, monkeypatch):
     return world.balance(CHECKING)
 
 
+@pytest.mark.slow
 async def test_refused_commit_outlives_eviction_and_is_applied_when_the_volume_is_back(monkeypatch, caplog):
     async with running("app", "b", "c", "own") as world:
         identity = await refused_commit(world)
@@ -56,6 +57,7 @@ async def test_refused_commit_outlives_eviction_and_is_applied_when_the_volume_i
         assert (await world.restart("app")).coordinator.refused_commits == []
 
 
+@pytest.mark.slow
 async def test_refused_commit_outlives_a_checkpoint_and_a_restart_until_it_is_forgotten(monkeypatch, tmp_path):
     def disk_log():
         log = DiskLog(tmp_path)
@@ -76,6 +78,7 @@ async def test_refused_commit_outlives_a_checkpoint_and_a_restart_until_it_is_fo
             await app.coordinator.forget(identity)
 
 
+@pytest.mark.slow
 @pytest.mark.once
 @pytest.mark.parametrize("method", ["_finish", "recover"])
 async def test_mutant_that_evicts_a_refused_commit_loses_the_payment(monkeypatch, method):
@@ -87,6 +90,7 @@ async def test_mutant_that_evicts_a_refused_commit_loses_the_payment(monkeypatch
         assert await balance_after_the_volume_returns(world, monkeypatch) == 100
 
 
+@pytest.mark.slow
 async def test_too_many_refused_commits_stop_new_transactions_until_one_is_forgotten(monkeypatch):
     monkeypatch.setattr(core, "_MAX_REFUSED", 1)
     async with running("app", "b", "c", "own") as world:
@@ -98,6 +102,7 @@ async def test_too_many_refused_commits_stop_new_transactions_until_one_is_forgo
         assert world.balance(SAVINGS) == 101
 
 
+@pytest.mark.slow
 async def test_advice_for_a_transaction_in_doubt_works_without_an_orbit_node(caplog):
     async with running("app", "b", "own") as world:
         identity = await pay_while_the_bank_stops(world)

@@ -136,6 +136,7 @@ def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier", [0, 20], ids=["unary", "stream"])
 async def test_participant_is_released_soon_after_its_coordinator_has_crashed(earlier, monkeypatch):
     table = Table()
@@ -508,6 +509,7 @@ async def test_recovery_without_a_sender_is_rejected():
             pass
 
 
+@pytest.mark.slow
 async def test_memory_queries_and_warnings_are_bounded_in_an_outage(monkeypatch, caplog):
     monkeypatch.setattr(branches, "MAX_BRANCHES", 200)
     table, sender = Table(), Sender()

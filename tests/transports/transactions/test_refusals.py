@@ -117,6 +117,7 @@ async def test_participant_that_delegates_to_a_built_in_one_passes_on_only_its_r
         assert await abort_of(app, {LEDGER: "a bug"}) == (None, False)
 
 
+@pytest.mark.slow
 async def test_conflicts_outages_and_unknown_actors_are_no_refusals(bank):
     async with bank() as (world, app):
         assert await abort_of(app, {actor("own", "missing"): 1}) == (None, False)
@@ -152,6 +153,7 @@ async def test_participant_that_raises_a_refusal_still_gets_its_abort(bank):
         assert participant.aborts == 1
 
 
+@pytest.mark.slow
 async def test_program_that_sends_prepare_sees_plain_votes_and_errors(bank):
     async with bank() as (world, app):
         world.registry.add(LEDGER, Scripted(TransactionRefused("sold out")))

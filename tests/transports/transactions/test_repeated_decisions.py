@@ -227,6 +227,7 @@ async def test_resent_abort_releases_a_prepare_that_waits_for_its_lock():
         assert is_yes(await world.nodes["app"].sender.send_message(LEDGER, prepare_of({LEDGER: 1})))
 
 
+@pytest.mark.slow
 async def test_resent_decisions_log_an_outage_once(caplog):
     ledger, outage = Ledger(), anyio.Event()
     commit = ledger.commit

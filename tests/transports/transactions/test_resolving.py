@@ -72,6 +72,7 @@ async def in_doubt(root, coordinator=LOST):
         yield hosts, identity
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("coordinator", [LOST, A], ids=str)
 @pytest.mark.parametrize("committed", [None, ANN, BOB, EVE], ids=str)
 async def test_all_actors_commit_if_any_has_committed_and_otherwise_abort(tmp_path, committed, coordinator):
@@ -84,6 +85,7 @@ async def test_all_actors_commit_if_any_has_committed_and_otherwise_abort(tmp_pa
         assert {node.state(actor) for actor, node in hosts.nodes.items()} == {100 if committed is None else 101}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("aborted", "committed"), [(ANN, BOB), (BOB, ANN)], ids=str)
 async def test_aborted_actor_does_not_hide_the_commit_of_another_on_its_node(tmp_path, aborted, committed):
     async with in_doubt(tmp_path) as (hosts, identity):
@@ -92,6 +94,7 @@ async def test_aborted_actor_does_not_hide_the_commit_of_another_on_its_node(tmp
         assert await hosts.nodes[EVE].resolve_lost(LOST) == {identity: True}
 
 
+@pytest.mark.slow
 async def test_host_whose_history_is_too_short_prevents_an_abort(tmp_path):
     async with in_doubt(tmp_path) as (hosts, identity):
         await hosts.commit(ANN, identity)
@@ -130,6 +133,7 @@ class EarlierRelease(TransactionService):
         return TransactionStatusResponse()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", [by_hand, lambda: EarlierRelease(C)], ids=["by hand", "an earlier release"])
 async def test_host_that_may_not_report_its_commits_prevents_an_abort_but_no_commit(tmp_path, service):
     async with in_doubt(tmp_path) as (hosts, identity):
@@ -140,6 +144,7 @@ async def test_host_that_may_not_report_its_commits_prevents_an_abort_but_no_com
         assert await hosts.nodes[EVE].resolve_lost(LOST) == {identity: True}
 
 
+@pytest.mark.slow
 async def test_only_the_given_hosts_are_asked(tmp_path):
     async with in_doubt(tmp_path) as (hosts, identity):
         await hosts.serve(C, by_hand())
@@ -148,6 +153,7 @@ async def test_only_the_given_hosts_are_asked(tmp_path):
         assert await hosts.nodes[EVE].resolve_lost(LOST, hosts=["a", "default:b", B]) == {identity: False}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [LOST, "lost", "default:lost"], ids=repr)
 async def test_coordinator_may_be_named_in_each_form_and_a_wrong_name_is_refused(tmp_path, name):
     async with in_doubt(tmp_path) as (hosts, identity):

@@ -64,6 +64,7 @@ def test_migrated_log_also_opens_by_its_folder(old, tmp_path, name, folder):
     assert load(DiskVoteLog, path.with_name(folder)) == read_votes(old)
 
 
+@pytest.mark.slow
 def test_crash_at_any_step_of_the_migration_loses_nothing(crashed, tmp_path):
     whole = CrashingFiles()
     expected = load(DiskVoteLog, copy_as(crashed, "votes", tmp_path / "whole" / "my.sqlite"), whole)

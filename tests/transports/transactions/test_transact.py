@@ -51,6 +51,7 @@ class Silent(Ledger):
         await anyio.sleep_forever()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("options", "seconds"), [({}, 30), ({"vote_timeout": 5}, 5)])
 async def test_silent_participant_aborts_the_transaction_at_the_vote_timeout(options, seconds):
     async with bank() as (world, coordinator):
@@ -85,6 +86,7 @@ async def test_retry_sends_the_data_that_was_given():
         assert await coordinator.transact([(LEDGER, "add", data)]) == {LEDGER: '[{"amount":1}]'}
 
 
+@pytest.mark.slow
 async def test_transact_waits_through_an_outage_only_within_its_time():
     async with bank() as (world, coordinator):
         await world.stop("c")
@@ -152,6 +154,7 @@ async def test_function_is_repeated_and_its_result_is_returned_only_after_the_co
     assert tried[-1].states == {LEDGER: "[3]"}
 
 
+@pytest.mark.slow
 async def test_each_concurrent_payment_that_is_reported_has_committed():
     results = []
 
@@ -278,6 +281,7 @@ async def test_operation_that_is_not_awaited_aborts_the_transaction():
         assert (balances(world), coordinator.under_way) == ((100, 100), 0)
 
 
+@pytest.mark.slow
 async def test_reads_in_a_task_group_are_retried_in_an_outage_and_end_in_an_abort():
     async def read_both(transaction):
         async with anyio.create_task_group() as tasks:

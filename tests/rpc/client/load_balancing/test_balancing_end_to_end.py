@@ -54,6 +54,7 @@ async def test_round_robin_skips_a_stopped_server_until_it_restarts():
         assert await counts(stub, 30) == {0: 10, 1: 10, 2: 10}
 
 
+@pytest.mark.slow
 async def test_only_wait_for_ready_calls_survive_an_outage_of_all_backends():
     async with fleet(2, balancing=RoundRobin()) as (servers, channel, stub):
         await stub.unary(b"x")

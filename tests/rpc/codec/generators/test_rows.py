@@ -214,6 +214,7 @@ def test_varied_and_damaged_rows_of_every_type_decode_as_without_the_loop(row):
     compare(row, 2, 50)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 100])
 def test_repeated_and_damaged_rows_decode_as_without_the_loop(number):
     chance, page, tag = Random(3), page_of(Result, number), write(number << 3 | 2)

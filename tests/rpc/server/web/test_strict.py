@@ -41,6 +41,7 @@ async def test_unknown_names_are_ignored_by_default_except_in_a_patch():
             assert (await send(client, line, body)).status == (400 if line.startswith("PATCH") else 200)
 
 
+@pytest.mark.slow
 async def test_known_names_and_system_parameters_pass():
     schemes = {"own": {"type": "apiKey", "in": "query", "name": "pass"}, "other": {"in": "header", "name": "x"}}
     web = WebSettings(json_strict=True, openapi_patch={"components": {"securitySchemes": schemes | {"bearer": None}}})

@@ -120,6 +120,7 @@ async def test_channelz_counts_calls_on_channel_subchannel_and_server(watched):
     assert _counts((await watched.told_server()).data) == (5, 2, 3)
 
 
+@pytest.mark.slow
 async def test_channelz_call_counts_outlive_connections(watched):
     server, target = await watched.server()
     channel, stub = await watched.channel(target)

@@ -50,6 +50,7 @@ async def test_reload_keeps_a_valid_certificate_instead_of_an_invalid_one(site, 
             server.tls.reload()
 
 
+@pytest.mark.slow
 async def test_reload_keeps_a_servers_certificate_instead_of_one_for_clients(site, caplog):
     async with serving(site.for_server(poll_interval=0)) as (server, target):
         site.authority.issue(purposes=["clientAuth"]).write(site.directory, "server")

@@ -318,6 +318,7 @@ async def test_intermediate_certificate_works_as_trust_anchor():
     assert await outcome(TlsConfig(**pem_of(leaf)), TlsConfig(ca=middle.chain)) == "ok"
 
 
+@pytest.mark.slow
 async def test_leaf_as_trust_anchor_is_still_verified(site):
     """It vouches for itself alone, for its own names, and until it expires."""
     pinned = TlsConfig(ca=site.server.chain)
@@ -462,6 +463,7 @@ async def test_failed_provider_is_raised_by_the_block_the_first_call_or_listen()
     await channel.aclose()
 
 
+@pytest.mark.slow
 async def test_ready_ssl_contexts_work_without_alpn_and_are_still_verified(site):
     ours, client = site.for_server(), ssl.create_default_context(cadata=site.stranger.pem.decode())
     client.verify_flags &= ~ssl.VERIFY_X509_STRICT
