@@ -42,7 +42,6 @@ from support.seeding import SEED
 TESTS = Path(__file__).parents[1]
 QUICK = (
     "actors/replicated/",
-    "base/aio/",
     "compiler/",
     "docs/test_readme",
     "node/",
@@ -51,7 +50,7 @@ QUICK = (
     "rpc/http2/",
     "rpc/server/",
     "rpc/services/",
-    "rpc/transport/",
+    "rpc/transport/sockets/",
     "transports/model/",
     "transports/raft/",
     "transports/streams/",
