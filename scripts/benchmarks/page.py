@@ -46,7 +46,7 @@ The tables use this notation:
 
 [More benchmarks](../bench/details.md) has all other tables, from overload and TLS to memory and actors. Among them are
 further cases in which other libraries win, such as [large transactions](../bench/details.md#large-transactions),
-[Raft entries](../bench/details.md#appending-raft-entries),
+[Raft entries](../bench/details.md#appending-raft-entries), [writes to a bare Raft group](../bench/details.md#raft),
 [blocking calls](../bench/details.md#blocking-clients-and-handlers) and [start-up](../bench/details.md#start-up).
 
 """
