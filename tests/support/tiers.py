@@ -57,8 +57,8 @@ QUICK = (
     "transports/transactions/",
 )
 """Path prefixes of ``make test``: the README's programs, and what they run on. It imports no other test file."""
-SLOW_FOLDERS = ("interop/", "system/chaos/")
-"""Folders that are never quick, even with ``--all-folders``."""
+SLOW_FOLDERS = ("grpcio_sdks/", "grpclib_sdks/", "hosts/", "interop/", "system/chaos/", "web_clients/")
+"""Folders whose tests run other programs. They count as long without a mark, and are never quick."""
 SLOW_FILE = re.compile(rb"^pytestmark = [^(#\n]*pytest\.mark\.(slow|stress|timed|release)\b", re.MULTILINE)
 """The quick tier does not import a file that is marked as a whole."""
 ALL_LOOPS = ("base/aio/", "rpc/transport/", "testing/")
