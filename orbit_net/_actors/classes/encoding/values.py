@@ -333,7 +333,8 @@ def _mapping(key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
             raise Mismatch(str(error)) from None
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
-        read = value if text is value else read_key(text)
+        # Not "text is value": on PyPy, the plain copy of a tagged string is identical with the original.
+        read = value if type(written) is str and written is value else read_key(text)
         if read != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
         # An int for a float is converted on purpose, which decoding its JSON value shows.
