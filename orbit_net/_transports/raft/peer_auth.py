@@ -233,8 +233,9 @@ class PeerAuthenticator:
                 RaftError(
                     f"cluster ID mismatch: the members {names} belong to another cluster than the log of {self._node}. "
                     "The log of this node is unchanged. If they have the right data, as after a restore of only this "
-                    "node, delete its Raft log: it then copies theirs. If they have lost their data and founded a new "
-                    "cluster, stop them, delete their Raft logs, and start this node before them"
+                    "node, delete its Raft log: it then copies theirs. If they have just been restored from a backup, "
+                    "restore this node from it too. If they have lost their data and founded a new cluster, stop them, "
+                    "delete their Raft logs, and start this node before them"
                 )
             )
 
