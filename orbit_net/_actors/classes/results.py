@@ -3,6 +3,8 @@
 The reader may have another version than the writer: a kept result outlives a deployment, and nodes and clients are not
 deployed at the same instant. Its class would then read a converted field as it is, or take the default for it.
 
+Receipts store the mark, so the shape of an unchanged type must stay the same in later releases.
+
 A marked result is ``["$orbit.result", version, shape, value]``. The shape is ``"state"`` for the actor's state, which
 the reader can upgrade, and otherwise a digest of the result's type. Only the callers that ask for it get the mark.
 """
