@@ -150,3 +150,30 @@ async def test_scan_yields_the_upgraded_state_that_a_method_sees_and_shares_noth
     assert scanned == await group.actor(Book, "ann").read() == Ledger(Decimal("12.5"), [Refund(1), Charge(2)], notes)
     scanned.notes["tags"].clear()
     assert notes == {"tags": ["old"]}
+
+
+async def test_scan_of_the_same_version_yields_what_a_method_sees_despite_an_unknown_field(actor_cluster):
+    @stored_as("Book")
+    class NewerBook(Actor[Ledger]):
+        async def store(self) -> None:
+            self.state = Ledger(Decimal("1.50"), [Refund(1), Charge(2)], {"pair": (1, "a")}, (3, 4))
+
+    @stored_as("Ledger")
+    @dataclass
+    class ShortLedger:
+        euros: Decimal = Decimal(0)
+        entries: list[Charge | Refund] = field(default_factory=list)
+        notes: Any = None
+
+    seen = []
+
+    class Book(Actor[ShortLedger]):
+        async def look(self) -> None:
+            seen.append(repr(self.state))
+
+    group = await actor_cluster(NewerBook, group=True)
+    await group.actor(NewerBook, "ann").store()
+    await group.restart(Book)
+    await group.actor(Book, "ann").look()
+    expected = ShortLedger(Decimal("1.50"), [Refund(1), Charge(2)], {"pair": (1, "a")})
+    assert [repr((await states_of(group, Book))["ann"])] == seen == [repr(expected)]
