@@ -6,16 +6,19 @@ deployed at the same instant. Its class would then read a converted field as it 
 Receipts store the mark, so the shape of an unchanged type must stay the same in later releases.
 
 A marked result is ``["$orbit.result", version, shape, value]``. The shape is ``"state"`` for the actor's state, which
-the reader can upgrade, and otherwise a digest of the result's type. Only the callers that ask for it get the mark.
+the reader can upgrade, and otherwise a digest of the result's type. That is followed by `` DIGEST=VERSION`` for each
+other actor class whose state is in the result, with the digest of its name. A reader compares the versions of the
+classes that both programs define. Only the callers that ask for it get the mark.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._actors.classes.definition import ResultShape
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
-from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, shape_of_result
+from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, other_states_in_result, shape_of_result
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,35 +36,27 @@ def result_text(
 ) -> str:
     """Return the JSON of a result for the sender of ``header``. Raises :class:`Mismatch`."""
     text = method.result_text(value, header, unknown)
-    if header.reads_marks and _has_marks(definition, method):
-        return f'{_START}{definition.version},"{_shape(definition, method)}",{text}]'
+    if header.reads_marks and method.returns_classes:
+        return f'{_START}{definition.version},"{_shape(definition, method).text}",{text}]'
     return text
 
 
-def unmarked(definition: ActorDefinition, method: MethodDefinition, text: str) -> str:
+def unmarked(method: MethodDefinition, text: str) -> str:
     """Return the JSON of a kept result, for a caller that reads no marks."""
-    return text.split(",", 3)[3][:-1] if _has_marks(definition, method) and text.startswith(_START) else text
-
-
-def json_result(definition: ActorDefinition, name: str, value: Any) -> Any:
-    """Return a parsed result without its mark, which it has if a proxy has used its idempotency key first."""
-    if (
-        _looks_marked(value)
-        and hasattr(definition.actor_class, name)
-        and _has_marks(definition, definition.method(name))
-    ):
-        return value[3]
-    return value
+    return text.split(",", 3)[3][:-1] if method.returns_classes and text.startswith(_START) else text
 
 
 def read_result(
     definition: ActorDefinition, method: MethodDefinition, value: Any, keeper: Callable[[], Visitor]
 ) -> Any:
     """Convert a parsed result for a caller that has ``definition``. Raises :class:`Mismatch`."""
-    if not (_looks_marked(value) and _has_marks(definition, method)):
+    if not (method.returns_classes and _looks_marked(value)):
         return method.decode_result(value, keeper)
-    _, version, shape, value = value
-    is_same_shape = shape == _shape(definition, method)
+    _, version, written, value = value
+    expected, (shape, *others) = _shape(definition, method), written.split(" ")
+    if written != expected.text and value is not None:
+        _check_versions(others, expected)
+    is_same_shape = shape == expected.own
     if version == definition.version or value is None or (is_same_shape and shape != STATE_SHAPE):
         return method.decode_result(value, keeper)
     if is_same_shape and version < definition.version:
@@ -76,16 +71,34 @@ def read_result(
     )
 
 
-def _has_marks(definition: ActorDefinition, method: MethodDefinition) -> bool:
-    """Return whether a method's results get a mark. Any other method may return a list that only looks like one."""
-    return method.returns_classes and definition.stateful
+def _check_versions(others: list[str], expected: ResultShape) -> None:
+    """Raise :class:`Mismatch` if a result has the state of another actor class in another version than expected."""
+    written = dict(one.partition("=")[::2] for one in others)
+    for name, version in expected.versions.items():
+        found = written.get(digest(name), str(version))
+        if found != str(version):
+            raise Mismatch(
+                f"result: it has the state of {name} in schema version {found}, and this program's class of version "
+                f"{version} would misread it"
+            )
 
 
 def _looks_marked(value: Any) -> bool:
-    return type(value) is list and len(value) == 4 and value[0] == _MARK and type(value[1]) is int
+    """Only the results of a method that returns classes have marks. Any other may be a list that looks like one."""
+    return (
+        type(value) is list
+        and len(value) == 4
+        and value[0] == _MARK
+        and type(value[1]) is int
+        and type(value[2]) is str
+    )
 
 
-def _shape(definition: ActorDefinition, method: MethodDefinition) -> str:
-    if not method.result_shape:
-        method.result_shape = shape_of_result(definition, method.parameters.function)
+def _shape(definition: ActorDefinition, method: MethodDefinition) -> ResultShape:
+    if method.result_shape is None:
+        function = method.parameters.function
+        own = shape_of_result(definition, function)
+        versions = {} if own == STATE_SHAPE else other_states_in_result(definition, function)
+        others = [f"{digest(name)}={version}" for name, version in sorted(versions.items())]
+        method.result_shape = ResultShape(own, versions, " ".join([own, *others]))
     return method.result_shape

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
-from orbit_net._actors.classes.results import json_result, read_result
+from orbit_net._actors.classes.results import read_result
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._actors.client.reference import ActorRef, arguments_text
 from orbit_net._transports.common.idempotency import check_key
@@ -51,7 +51,7 @@ class TypedRef(ActorRef):
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
         value = self._parsed(method, await self._send(method, given, signature))
         if signature is None:
-            return json_result(self._definition, method, value) if self._key else value
+            return value
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
         try:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -155,3 +156,56 @@ async def test_proxy_that_reads_no_marks_gets_a_kept_result_without_one(actor_cl
     monkeypatch.setattr(Header, "from_proxy", lambda header, tags: header._replace(tags=tags))
     monkeypatch.setattr("orbit_net._actors.classes.results._looks_marked", lambda _: False)
     assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250) == IN_EUROS
+
+
+def shop(version):
+    """Return a till, whose ``version`` changes only the unit of its amount, and two classes that return its state."""
+
+    @dataclass
+    class Drawer:
+        amount: int = 0
+
+    class Till(Actor[Drawer]):
+        schema_version = version
+        upgrade_steps = dict.fromkeys(range(1, version), lambda data: {"amount": data["amount"] // 100})
+
+    class Clerk(Actor):
+        async def count(self, *, is_open: bool) -> list[Drawer] | None:
+            return [Drawer(500 if version == 1 else 5)] if is_open else None
+
+        async def greet(self) -> Note:
+            return Note("hello")
+
+    class Manager(Clerk, Actor[Note]):
+        pass
+
+    return SimpleNamespace(Drawer=Drawer, Till=Till, Clerk=Clerk, Manager=Manager)
+
+
+@pytest.mark.parametrize(("name", "group"), [("Clerk", False), ("Manager", False), ("Manager", True)])
+@pytest.mark.parametrize(("written", "read"), [(1, 2), (2, 1)])
+async def test_caller_refuses_the_state_of_another_actor_class_in_another_version(
+    actor_cluster, name, group, written, read
+):
+    nodes, caller = shop(written), shop(read)
+    cluster = await actor_cluster(getattr(nodes, name), group=group)
+    assert await cluster.actor(getattr(nodes, name), "ann").count(is_open=True) == [
+        nodes.Drawer(500 // 100 ** (written - 1))
+    ]
+    actor = cluster.actor(getattr(caller, name), "ann")
+    with pytest.raises(DecodeError, match=rf"count ran, .* Till in schema version {written}, .* version {read}"):
+        await actor.count(is_open=True)
+    assert (await actor.count(is_open=False), await actor.greet()) == (None, Note("hello"))
+
+
+async def test_caller_that_does_not_define_the_other_actor_class_reads_its_state(actor_cluster):
+    @dataclass
+    class Drawer:
+        amount: int = 0
+
+    class Manager(Actor[Note]):
+        async def count(self, *, is_open: bool) -> list[Drawer] | None: ...
+
+    nodes = shop(2)
+    cluster = await actor_cluster(nodes.Manager, group=True)
+    assert await cluster.actor(Manager, "ann").count(is_open=True) == [Drawer(5)]

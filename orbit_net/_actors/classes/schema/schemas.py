@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_arg
 
 import betterproto2
 
-from orbit_net._actors.actor_type import MethodParameters, name_of
+from orbit_net._actors.actor_type import MethodParameters, is_typed, name_of
 from orbit_net._actors.classes.definition import state_type_of
 from orbit_net._actors.classes.encoding.classes import is_message, required_keys, stored_names, without_aliases
 from orbit_net._actors.classes.encoding.scalars import SCALARS
@@ -109,6 +109,25 @@ def shape_of_result(definition: ActorDefinition, function: Callable[..., Any]) -
     return digest([result, classes, definition.version if has_state else 0])
 
 
+def other_states_in_result(definition: ActorDefinition, function: Callable[..., Any]) -> dict[str, int]:
+    """Return the name and version of each actor class of this program whose state a method's result contains.
+
+    The state of the method's own class is left out, since :func:`shape_of_result` covers it.
+    """
+    describer, own_state = _Describer(), state_type_of(definition.actor_class)
+    describer.type(get_type_hints(function).get("return", Any))
+    versions: dict[str, int] = {}
+    left: list[Any] = [next(filter(is_typed, reversed(definition.actor_class.__mro__)))]  # Actor itself
+    while left:
+        actor_class = left.pop()
+        left += actor_class.__subclasses__()
+        state = state_type_of(actor_class)
+        if state is not own_state and describer.has(state):
+            name = name_of(actor_class)
+            versions[name] = max(actor_class.schema_version, versions.get(name, 0))
+    return versions
+
+
 def field_names(schema: ActorSchema) -> set[str]:
     """Return the stored names of the fields of the state itself."""
     state = schema["state"]
@@ -141,6 +160,11 @@ class _Describer:
     def __init__(self) -> None:
         self.classes: dict[str, Any] = {}
         self._keys: dict[Any, str] = {}
+
+    def has(self, kind: Any) -> bool:
+        """Return whether a class has been described."""
+        is_google_message = is_message(kind) and not issubclass(kind, betterproto2.Message)
+        return (kind.DESCRIPTOR if is_google_message else kind) in self._keys
 
     def type(self, annotation: Any) -> Any:
         annotation = without_aliases(annotation)

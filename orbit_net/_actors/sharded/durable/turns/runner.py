@@ -356,7 +356,7 @@ class DurableRunner:
             else:
                 ending = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
         elif isinstance(ending.result, InvocationValue) and not header.reads_marks:
-            ending = ending._replace(result=InvocationValue(unmarked(self.definition, method, ending.result.value)))
+            ending = ending._replace(result=InvocationValue(unmarked(method, ending.result.value)))
         return await self._execute(ending, context, before)
 
     async def _execute(self, ending: Ending, context: TurnContext, before: Document) -> InvocationResult:
