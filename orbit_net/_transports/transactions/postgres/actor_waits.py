@@ -40,7 +40,9 @@ if TYPE_CHECKING:
 _FIRST_PAUSE: Final = 0.005
 """Seconds before the first retry: about the time for which a transfer holds an actor."""
 _MAX_PAUSE: Final = 0.25
-"""Maximum seconds between retries, each of which costs two round trips. An attempt that takes longer is slow."""
+"""Maximum seconds between retries, each of which costs two round trips."""
+_SLOW: Final = 0.25
+"""Seconds after which an attempt is slow. The next Prepare may then overtake it, which risks a deadlock."""
 
 
 class _Turn:
@@ -129,7 +131,7 @@ class ActorWaits:
             preparation.wait = max(deadline - now, 0) if has_turn else 0
             timeout = _MAX_PAUSE  # a thread takes the lock unnoticed, so even those without a turn check again
             if has_turn or preparation is prompt or preparation.is_last:
-                turn.slow_at = now + _MAX_PAUSE
+                turn.slow_at = now + _SLOW
                 vote = await attempt()
                 turn.slow_at = inf
                 if vote is not None and not (_has_timed_out(preparation, vote) and queue.moved_at > started_at):

@@ -362,7 +362,7 @@ class TransactionService(TransactionServiceBase):
         deliver = partial(self._deliver, queue, message, _operations_by_target(message), results, sender, request)
         if len(queue) > 1 and isinstance(message, Prepare) and self._branch_recovery.databases is not None:
             # All start in one iteration of the event loop, so none runs in this task. A request that joined its actors'
-            # queues between them could deadlock with this one.
+            # queues between them could deadlock with this one. trio may reverse the tasks, but does not mix them.
             workers = [(deliver,)] * min(len(queue), _CONCURRENT_TARGETS)
             await gather(call, [(anyio.lowlevel.checkpoint,), *workers])
         else:

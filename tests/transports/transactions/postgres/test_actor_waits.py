@@ -8,6 +8,7 @@ from random import Random
 import anyio
 import pytest
 
+from orbit_net._transports.transactions.postgres import actor_waits
 from orbit_net._transports.transactions.postgres.actor_waits import ActorWaits
 from orbit_net._transports.transactions.postgres.preparation import Preparation, conflict
 from orbit_net.transactions import Commit, TransactionOperation, TransactionVote, VoteKind
@@ -148,9 +149,11 @@ async def test_prepares_get_their_actor_in_the_order_of_their_arrival(bank):
     assert applied == list(range(13))
 
 
-@pytest.mark.timed
 @pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
-async def test_orders_of_several_coordinators_for_the_same_actors_do_not_deadlock(bank):
+async def test_orders_of_several_coordinators_for_the_same_actors_do_not_deadlock(bank, monkeypatch):
+    monkeypatch.setattr(actor_waits, "_SLOW", HANG)  # on a busy machine, even a healthy connect can be overtaken
+    # trio only reverses the tasks of an iteration. Once Hypothesis is imported, it would mix those of two requests.
+    monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", False)
     keys, attempts = [account(f"k{number}") for number in range(8)], []
 
     async def sell(shop, random):
@@ -158,11 +161,11 @@ async def test_orders_of_several_coordinators_for_the_same_actors_do_not_deadloc
             transaction = await order_with_retries(shop, dict.fromkeys(random.sample(keys, 3), 1))
             attempts.append(transaction.id.previous_attempts)
 
-    async with nodes(bank.url, shops=6, connections=4) as [_, *shops], anyio.create_task_group() as tasks:
+    running = nodes(bank.url, shops=6, connections=4, lock_timeout=HANG)
+    async with running as [_, *shops], anyio.create_task_group() as tasks:
         for seed, shop in enumerate(shops * 2):
             tasks.start_soon(sell, shop, Random(seed))
-    assert len(attempts) == 120
-    assert sum(attempts) <= 6  # a thread that is stalled for long may still be overtaken
+    assert attempts == [0] * 120
 
 
 @pytest.mark.parametrize("holder_goes_on", [False, True])
