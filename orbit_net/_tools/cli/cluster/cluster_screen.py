@@ -139,7 +139,7 @@ def _node(node: NodeFigures) -> list[Cell]:
         number(node.apply_lag, Tone.WARNING),
         number(node.replication_lag, Tone.WARNING),
         *traffic(node.traffic),
-        number(node.actors),
+        number(None if node.embedded else node.actors),  # a group activates no actors
         Cell(rate(node.invocations), node.invocations),
         number(node.in_doubt, Tone.WARNING),
         Cell(age(node.uptime), node.uptime),

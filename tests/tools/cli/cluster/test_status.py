@@ -203,3 +203,10 @@ class Unconnected(nullcontext):
 
     def connect_now(self):
         pass
+
+
+@pytest.mark.parametrize(("embedded", "shown"), [(False, "0"), (True, "\N{EN DASH}")])
+def test_only_a_node_that_activates_actors_shows_their_number(embedded, shown):
+    nodes = cluster_screen(overview(polled(current(ONE, embedded=embedded, actors=[])), 2.0)).tables[0]
+    column = [one.title for one in nodes.columns].index("ACTORS")
+    assert nodes.rows[0].cells[column].text == shown
