@@ -65,7 +65,7 @@ OWN_TEXTS = {
     "_transports/transactions/coordinating/dispatcher.py",
     "_rpc/client/lifecycle.py",
     "_rpc/server/web/parameters.py",
-    "_tools/cli/actors/state_schemas.py",
+    "_tools/cli/actors/state_classes.py",
     "_tools/cli/connection.py",
 }
 """Modules that search only the errors that orbit_net words itself, in this process or on a peer."""

@@ -44,7 +44,7 @@ one_loop = pytest.mark.parametrize("anyio_backend", ["trio"])  # the commands ru
 def frequent_checks(monkeypatch):
     monkeypatch.setattr(store_guard, "_INTERVAL", 0.05)
     monkeypatch.setattr(store_guard, "_RECORD_TIMEOUT", HANG)
-    monkeypatch.setattr("orbit_net._tools.cli.actors.state._NOTICE", 0)
+    monkeypatch.setattr("orbit_net._tools.cli.actors.state_stores._NOTICE", 0)
 
 
 @pytest.fixture

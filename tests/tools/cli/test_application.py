@@ -194,3 +194,9 @@ def test_missing_argument_is_a_usage_error(capsys):
     """typer before 0.18 passes None for it with click 8.3. ``make oldest`` runs this with the oldest allowed typer."""
     assert main(["call"]) == 2
     assert "missing argument" in capsys.readouterr().err.lower()
+
+
+def test_state_commands_start_without_importing_orbit_node():
+    """That would double the time of ``state show`` and ``state list``."""
+    program = "import sys, orbit_net._tools.cli.actors.state; sys.exit('orbit_net.node' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

@@ -9,24 +9,17 @@ from urllib.parse import unquote
 import anyio
 import typer
 
-from orbit_net._actors.classes.schema.guard import approve
-from orbit_net._actors.sharded.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
-from orbit_net._actors.sharded.stores.copying import copy as copy_records
-from orbit_net._actors.sharded.stores.identity import ID_FORM, accept_store
+from orbit_net._actors.sharded.stores.identity import ID_FORM
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors import state_actors, state_schemas
+from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import ConfigFile
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
-from orbit_net.errors import StorageError
-from orbit_net.node import NodeConfig
 from orbit_net.proto.orbit.node import AcceptSchemaRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 
-_NOTICE: Final = 1.5
-"""Seconds in which a running node notices that its store is being copied. It checks once per second."""
 _CHANGE: Final = re.compile("([^/]+)/([0-9a-f]{12})")
 
 app = typer.Typer(no_args_is_help=True, help="List, show, repair, check, migrate and copy the state of durable actors.")
@@ -52,19 +45,13 @@ def copy(
 
         orbit-net state copy a.toml a-postgres.toml
     """
-    old, new = NodeConfig.load(source), NodeConfig.load(target)
-    if store_kind(old) is StoreKind.SQLITE and sqlite_file(old) is None:
-        raise CommandError(f"there is nothing to copy: {old.folder} holds no state store")
-    count, names = anyio.run(_copy, old, new)
+    from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
+
+    count, names = state_stores.copy(source, target)
     if json:
         print(json_format.dumps({"actors": count, "from": names[0], "to": names[1]}))
     else:
         print(printable(f"Copied {count} actors from {names[0]} to {names[1]}"))
-
-
-async def _copy(old: NodeConfig, new: NodeConfig) -> tuple[int, tuple[str, str]]:
-    async with new_store(old) as source, new_store(new) as target:
-        return await copy_records(source, target, notice=_NOTICE), (source.backend.name, target.backend.name)
 
 
 @app.command()
@@ -95,12 +82,16 @@ def accept(
         orbit-net state accept Wallet/9c1f02ab77e4 --config a.toml
         orbit-net state accept Wallet/9c1f02ab77e4 --plaintext --target localhost:7300
     """
+    from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
+
     if (change := _CHANGE.fullmatch(identity)) is not None:
         actor_type, code = unquote(change[1]), change[2]
         if target:
             where = anyio.run(_accept_through, target, connection, AcceptSchemaRequest(type=actor_type, code=code))
+        elif file is not None:
+            where = _accept_in_file(file, actor_type, code)
         else:
-            where = _accept_change(actor_type, code, config, file)
+            where = state_stores.accept_change(config, actor_type, code)
         fields = {"store": where, "type": actor_type, "code": code}
         text = f"Recorded in {where}: {actor_type} may start with the change whose refusal has the code {code}"
         print(json_format.dumps(fields) if json else printable(text))
@@ -108,16 +99,11 @@ def accept(
     if file is not None or target or not ID_FORM.fullmatch(identity):
         form = "TYPE/CODE" if file is not None or target else "16 hexadecimal digits or TYPE/CODE"
         raise CommandError(f"invalid identity {identity!r}: expected {form}, as in the message of the refusal")
-    name, new = anyio.run(_accept, NodeConfig.load(config), identity)
+    name, new = state_stores.accept_in_place_of(config, identity)
     if json:
         print(json_format.dumps({"store": name, "identity": new, "replaces": identity}))
     else:
         print(printable(f"Accepted {name}, with the identity {new}, in place of {identity}"))
-
-
-async def _accept(config: NodeConfig, replaced: str) -> tuple[str, str]:
-    async with new_store(config) as store:
-        return store.backend.name, (await accept_store(store, replaced)).id
 
 
 async def _accept_through(target: str, connection: ConnectionOptions, request: AcceptSchemaRequest) -> str:
@@ -126,29 +112,10 @@ async def _accept_through(target: str, connection: ConnectionOptions, request: A
         return f"the cluster of {channel.target}"
 
 
-def _accept_change(actor_type: str, code: str, config: Path | None, file: Path | None) -> str:
-    """Record the approval of a change, and return where."""
-    if file is not None:
-        schemas = state_schemas.read_file(file)
-        if actor_type not in schemas.types:
-            raise CommandError(f"{file} has no schema of {actor_type}")
-        schemas.types[actor_type] = schemas.types[actor_type].approving(code)
-        state_schemas.write_file(file, schemas)
-        return str(file)
-    settings = NodeConfig.load(config)
-    if store_kind(settings) is StoreKind.SQLITE and sqlite_file(settings) is None:
-        raise CommandError(f"there is nothing to accept: {settings.folder} holds no state store")
-
-    async def run() -> str:
-        async with new_store(settings) as store:
-            if not await approve(store, actor_type, code):
-                raise CommandError(f"{store.backend.name} has no schema of {actor_type}")
-            return store.backend.name
-
-    try:
-        return anyio.run(run)
-    except StorageError as error:
-        if store_kind(settings) is not StoreKind.KEYSPACE:
-            raise
-        advice = "the key space needs a majority of its nodes; if none starts, run them without MODULE:OBJECT"
-        raise CommandError(f"{error}; {advice}") from error
+def _accept_in_file(file: Path, actor_type: str, code: str) -> str:
+    schemas = state_schemas.read_file(file)
+    if actor_type not in schemas.types:
+        raise CommandError(f"{file} has no schema of {actor_type}")
+    schemas.types[actor_type] = schemas.types[actor_type].approving(code)
+    state_schemas.write_file(file, schemas)
+    return str(file)

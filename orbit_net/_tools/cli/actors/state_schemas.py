@@ -20,15 +20,12 @@ import os
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
-from inspect import isroutine
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import anyio
 import typer
 
-from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.schema.deployment import Check, Deployed
 from orbit_net._actors.classes.schema.file import Schemas, read_schemas, with_current, write_schemas
@@ -37,15 +34,13 @@ from orbit_net._actors.classes.schema.schemas import interface_of, schema_of
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors.state_errors import NO_STATES
 from orbit_net._tools.cli.actors.state_survey import check_cluster
+from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
-from orbit_net._tools.cli.etcd.backup_files import ConfigFile
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
-from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, yielded
 from orbit_net._tools.cli.parameters import Json
-from orbit_net.errors import ConfigurationError, RpcError
-from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import MigrateStateRequest, MigrateStateResponse
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
@@ -81,9 +76,11 @@ def check(
         orbit-net state check bank:ACTORS --file schemas.json --write
         orbit-net state check bank:ACTORS --plaintext localhost:50051
     """
+    from orbit_net._tools.cli.actors.state_classes import definitions_of  # noqa: PLC0415 - it imports OrbitNode
+
     if bool(target) == (file is not None) or (write and file is None):
         raise CommandError("give either a TARGET, or --file with or without --write", 2)
-    definitions = _definitions_of(application, config)
+    definitions = definitions_of(application, config)
     if file is None:
         found = anyio.run(_check_cluster, target, connection, definitions)
     else:
@@ -99,39 +96,6 @@ def check(
         lines.append(f"{verdict} with {file or target}: {', '.join(at_fault or types)}")
         print("\n".join(map(printable, lines)))
     return int(bool(at_fault))
-
-
-def _definitions_of(application: str, config: Path | None) -> dict[str, ActorDefinition]:
-    """Import an application, and return the schemas of its classes. A lifespan is entered, but no node is opened."""
-    try:
-        with TemporaryDirectory() as folder:
-            alone = {"name": "check", "listen": "127.0.0.1:0", "data": folder}
-            found = find_application(application)
-            settings = (
-                NodeConfig.load(config) if config and isroutine(found) else NodeConfig.load(environment={}, node=alone)
-            )
-            found = call_factory(found, settings)
-            if is_lifespan(found):
-                found = anyio.run(_yielded_by, found)
-        if isinstance(found, OrbitNode):
-            classes = found.actors._parts.durable().classes  # noqa: SLF001 - not public
-        else:
-            given = found if isinstance(found, list | tuple) else [found]
-            classes = {name_of(one): one for one in given if isinstance(one, type) and is_typed(one)}
-        definitions = {name: ActorDefinition.of(one) for name, one in classes.items()}
-        schemas = [schema_of(one) for one in definitions.values() if one.stateful]
-    except Exception as error:  # from the application's module too, and status 1 would mean that it is incompatible
-        cause = error if isinstance(error, ConfigurationError) else f"{type(error).__name__}: {error}"
-        hint = "; pass a node's file with --config" * (config is None and "[security]" in str(cause))
-        raise CommandError(f"cannot load {application}: {cause}{hint}", 2) from error
-    if not schemas:
-        raise CommandError(f"{application} has no Actor class with state", 2)
-    return definitions
-
-
-async def _yielded_by(lifespan: Any) -> Any:
-    async with lifespan as found:
-        return yielded(found)
 
 
 async def _check_cluster(

@@ -13,7 +13,6 @@ import typer
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.sharded.node.backup.actor_records import count_actors
 from orbit_net._actors.sharded.node.backup.file import Backup, read_any_backup
-from orbit_net._actors.sharded.node.configuration.sources import FILE_VARIABLE
 from orbit_net._actors.state.store import is_actor
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
@@ -24,9 +23,6 @@ from orbit_net._transports.common.wal.files import full_sync
 _RUN_ID: Final = 8
 """Random bytes in the name of a temporary file."""
 
-ConfigFile = Annotated[
-    Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")
-]
 Bump = Annotated[
     int,
     typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision and the log index."),

@@ -11,8 +11,9 @@ from orbit_net._actors.sharded.homes.core import MEMORY, UNKNOWN, names
 from orbit_net._actors.sharded.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.etcd.errors import BAD_URLS
+from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, as_line, read_shards
+from orbit_net._tools.cli.etcd.backup_files import Bump, as_line, read_shards
 from orbit_net._tools.cli.etcd.homes import Homes, Removal, accept_loss_on, ask_homes, find_shards, homes_of, vacate
 from orbit_net._tools.cli.etcd.output import print_json
 from orbit_net._tools.cli.etcd.session import NEEDS_GROUP, ClusterTarget, any_member, find_member, members_of

@@ -17,8 +17,9 @@ from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded
 from orbit_net._operations.backup.embedded import EmbeddedBackup
+from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Bump, ConfigFile, Progress, as_line, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
