@@ -126,7 +126,9 @@ def test_moving_a_file_changes_neither_its_quick_cases_nor_their_inputs(tmp_path
     def inputs(path):
         path.parent.mkdir()
         path.write_text(INPUTS, "utf-8")
-        done = run_pytest(tmp_path, "-pconftest", "-phypothesispytest", "-ptimeout", "--tier=quick", "-s", str(path))
+        done = run_pytest(
+            tmp_path, "-pconftest", "-phypothesispytest", "-ptimeout", "--tier=quick", "--all-folders", "-s", str(path)
+        )
         assert done.returncode == 0, done.stdout + done.stderr
         return re.findall(r"input .*", done.stdout)
 
