@@ -4,6 +4,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from uuid import uuid4
 
 import anyio
 from grpclib.exceptions import GRPCError
@@ -275,7 +276,7 @@ async def _raft():
         new = await members.start("late", config=config)
         await leader.consensus.add_node(new.consensus.node_id, new.address, learner=True)
         while True:
-            await leader.kv.put("k", "v")
+            await leader.kv.increment("count", idempotency_key=str(uuid4()))
             await anyio.sleep(_PAUSE)
 
 
