@@ -94,7 +94,7 @@ _DETAILS_FOOT = """\
 ## Reloading nginx
 
 This test counts the calls that the web client loses when it calls through nginx 1.22, and nginx is reloaded 200 times.
-Over HTTP/2, the client lost none of 8,066 calls. Over HTTP/1.1, it lost 8 of 33,568, all before they reached the
+Over HTTP/2, the client lost none of 10,944 calls. Over HTTP/1.1, it lost 28 of 11,340, all before they reached the
 server. No call ran twice.
 
 Each protocol had four callers with TLS and four without. The test ran on loopback, on two busy AMD EPYC cores. `make
