@@ -97,7 +97,7 @@ class MethodDefinition:
         self.returns_members = results.has_tagged_classes
         """Whether the result may have a class in a union."""
         self.result_shape: ResultShape | None = None
-        """What the mark of its results says, once that has been needed."""
+        """The type in the mark of its results. It is computed on first use."""
 
     @cached_property
     def exact(self) -> MethodDefinition:

@@ -177,7 +177,7 @@ def test_quickly_built_invocations_have_the_fields_of_constructed_ones():
 @pytest.mark.slow
 @pytest.mark.cpython
 @pytest.mark.usefixtures("exact_counts")
-@pytest.mark.parametrize(("actor", "limit"), [(Plain, 96), (Durable, 217)])
+@pytest.mark.parametrize(("actor", "limit"), [(Plain, 96), (Durable, 217)])  # three frames check for a result's mark
 async def test_local_call_enters_few_of_our_frames(actor, limit):
     rounds = 20
     with Metrics():

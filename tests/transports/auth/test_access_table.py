@@ -297,7 +297,7 @@ async def is_served(channel, path, handler, request, metadata):
             reply = await call.recv_message()
             call.close()
     except RpcError as error:
-        if "an OrbitNode has no scan()" in str(error):  # it says so only after the access checks
+        if "an OrbitNode has no scan()" in str(error):  # this error comes only after the access checks
             return True
         if error.status in (Status.UNIMPLEMENTED, Status.UNKNOWN, Status.UNAVAILABLE):
             raise
