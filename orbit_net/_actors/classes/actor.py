@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from orbit_net._actors.classes.definition import TRANSACTIONAL
+from orbit_net._actors.classes.results import forget_shapes
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
@@ -80,6 +81,10 @@ class Actor(Generic[State]):
     """
 
     _orbit_owner: Owner | None = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        forget_shapes()
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""

@@ -34,20 +34,6 @@ TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
 
 
-class ResultShape(NamedTuple):
-    """The type of a method's results.
-
-    Attributes:
-        own: ``"state"``, or a digest of the type.
-        versions: The ``schema_version`` of each other actor class whose state is in the result, by its name.
-        text: Both, as the mark of a result has them.
-    """
-
-    own: str
-    versions: Mapping[str, int]
-    text: str
-
-
 class MethodDefinition:
     """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`."""
 
@@ -96,8 +82,6 @@ class MethodDefinition:
         self.returns_classes = results.has_classes
         self.returns_members = results.has_tagged_classes
         """Whether the result may have a class in a union."""
-        self.result_shape: ResultShape | None = None
-        """The type in the mark of its results. It is computed on first use."""
 
     @cached_property
     def exact(self) -> MethodDefinition:

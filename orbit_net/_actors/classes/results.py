@@ -13,15 +13,15 @@ classes that both programs define. Only the callers that ask for it get the mark
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._actors.classes.definition import ResultShape
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, other_states_in_result, shape_of_result
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from orbit_net._actors.classes.definition import ActorDefinition, MethodDefinition
     from orbit_net._actors.classes.encoding.conversion import Visitor
@@ -29,6 +29,20 @@ if TYPE_CHECKING:
 
 _MARK: Final = "$orbit.result"
 _START: Final = f'["{_MARK}",'
+
+
+class ResultShape(NamedTuple):
+    """The type of a method's results.
+
+    Attributes:
+        own: ``"state"``, or a digest of the type.
+        versions: The ``schema_version`` of each other actor class whose state is in the result, by its name.
+        text: Both, as the mark of a result has them.
+    """
+
+    own: str
+    versions: Mapping[str, int]
+    text: str
 
 
 def result_text(
@@ -94,11 +108,15 @@ def _looks_marked(value: Any) -> bool:
     )
 
 
+@cache
 def _shape(definition: ActorDefinition, method: MethodDefinition) -> ResultShape:
-    if method.result_shape is None:
-        function = method.parameters.function
-        own = shape_of_result(definition, function)
-        versions = {} if own == STATE_SHAPE else other_states_in_result(definition, function)
-        others = [f"{digest(name)}={version}" for name, version in sorted(versions.items())]
-        method.result_shape = ResultShape(own, versions, " ".join([own, *others]))
-    return method.result_shape
+    function = method.parameters.function
+    own = shape_of_result(definition, function)
+    versions = {} if own == STATE_SHAPE else other_states_in_result(definition, function)
+    others = [f"{digest(name)}={version}" for name, version in sorted(versions.items())]
+    return ResultShape(own, versions, " ".join([own, *others]))
+
+
+def forget_shapes() -> None:
+    """Compute the shapes anew, because the program has another actor class, whose state a result may contain."""
+    _shape.cache_clear()

@@ -209,3 +209,23 @@ async def test_caller_that_does_not_define_the_other_actor_class_reads_its_state
     nodes = shop(2)
     cluster = await actor_cluster(nodes.Manager, group=True)
     assert await cluster.actor(Manager, "ann").count(is_open=True) == [Drawer(5)]
+
+
+async def test_actor_class_that_is_imported_after_the_first_call_counts(actor_cluster):
+    @dataclass
+    class Drawer:
+        amount: int = 0
+
+    class Manager(Actor[Note]):
+        async def count(self, *, is_open: bool) -> list[Drawer] | None: ...
+
+    nodes = shop(2)
+    cluster = await actor_cluster(nodes.Manager, group=True)
+    manager = cluster.actor(Manager, "ann")
+    await manager.count(is_open=True)
+
+    class Till(Actor[Drawer]):
+        pass
+
+    with pytest.raises(DecodeError, match=r"Till in schema version 2, .* version 1"):
+        await manager.count(is_open=True)
