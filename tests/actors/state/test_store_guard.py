@@ -233,6 +233,8 @@ async def test_switching_postgres_schemas_requires_operator_approval_each_time(s
         assert json.loads(capsys.readouterr().out)["identity"] == stores.recorded()
     assert await run("state", "accept", "yes", "--config", one) == 1
     assert "invalid identity 'yes'" in capsys.readouterr().err
+    assert await run("state", "accept", "Wallet/9c1f02ab77e4") != 0
+    assert "give --target for an EmbeddedNode" in capsys.readouterr().err
 
 
 @one_loop

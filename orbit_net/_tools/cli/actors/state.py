@@ -17,6 +17,7 @@ from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import ConfigurationError
 from orbit_net.proto.orbit.node import AcceptSchemaRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 
@@ -82,8 +83,6 @@ def accept(
         orbit-net state accept Wallet/9c1f02ab77e4 --config a.toml
         orbit-net state accept Wallet/9c1f02ab77e4 --plaintext --target localhost:7300
     """
-    from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
-
     if (change := _CHANGE.fullmatch(identity)) is not None:
         actor_type, code = unquote(change[1]), change[2]
         if target:
@@ -91,7 +90,7 @@ def accept(
         elif file is not None:
             where = _accept_in_file(file, actor_type, code)
         else:
-            where = state_stores.accept_change(config, actor_type, code)
+            where = _accept_in_store(config, actor_type, code)
         fields = {"store": where, "type": actor_type, "code": code}
         text = f"Recorded in {where}: {actor_type} may start with the change whose refusal has the code {code}"
         print(json_format.dumps(fields) if json else printable(text))
@@ -99,6 +98,8 @@ def accept(
     if file is not None or target or not ID_FORM.fullmatch(identity):
         form = "TYPE/CODE" if file is not None or target else "16 hexadecimal digits or TYPE/CODE"
         raise CommandError(f"invalid identity {identity!r}: expected {form}, as in the message of the refusal")
+    from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
+
     name, new = state_stores.accept_in_place_of(config, identity)
     if json:
         print(json_format.dumps({"store": name, "identity": new, "replaces": identity}))
@@ -110,6 +111,18 @@ async def _accept_through(target: str, connection: ConnectionOptions, request: A
     async with any_member(target, connection) as channel:
         await StateServiceStub(channel, **connection.for_calls()).accept_schema(request)
         return f"the cluster of {channel.target}"
+
+
+def _accept_in_store(config: Path | None, actor_type: str, code: str) -> str:
+    from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
+
+    try:
+        return state_stores.accept_change(config, actor_type, code)
+    except ConfigurationError as error:
+        if config is not None:
+            raise
+        advice = "give --target for an EmbeddedNode, --file for a schema file, or --config for an OrbitNode"
+        raise ConfigurationError(f"{error}; {advice}") from error
 
 
 def _accept_in_file(file: Path, actor_type: str, code: str) -> str:

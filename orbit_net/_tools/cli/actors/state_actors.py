@@ -140,7 +140,7 @@ def list_(
                         print_lines([f"orbit-net: there are more actors; continue with --after '{last}'"])
                         return
                     if not (count or json):
-                        print(f"{'VERSION':>10}  {'BYTES':>7}  {'NEXT REMINDER':<24}  ACTOR")
+                        print(f"{'VERSION':>14}  {'BYTES':>7}  {'NEXT REMINDER':<24}  ACTOR")
                     print(_row(actor, json=json))
                     count, last = count + 1, actor.id
                 request.page_token = page.next_page_token
@@ -156,7 +156,7 @@ def _row(actor: ListedActor, *, json: bool) -> str:
     due = None if actor.due is None else time_text(actor.due)
     if json:
         return _json(naming(actor.id) | {"version": actor.version, "size": actor.size, "next_reminder": due})
-    return printable(f"{actor.version:>10}  {actor.size:>7}  {due or '-':<24}  {_name(actor.id)}")
+    return printable(f"{actor.version:>14}  {actor.size:>7}  {due or '-':<24}  {_name(actor.id)}")
 
 
 def show(
