@@ -237,6 +237,8 @@ def _tagging(converter: Converter) -> Converter:
 
 def _unsupported(annotation: Any) -> ConfigurationError:
     instead = _LOSSY.get(get_origin(annotation) or annotation)
+    if dataclasses.is_dataclass(get_origin(annotation)):
+        instead = "a dataclass that is not generic"
     advice = instead or "a dataclass, a protobuf message, an enum, a scalar or a container of these"
     return ConfigurationError(f"the type {annotation!r} cannot be converted to JSON; use {advice}")
 

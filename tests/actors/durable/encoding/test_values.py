@@ -11,7 +11,7 @@ from decimal import Decimal
 from enum import Enum
 from itertools import product
 from random import Random
-from typing import Any, Literal, NamedTuple, NewType, TypedDict
+from typing import Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
 
 import pytest
@@ -110,6 +110,15 @@ def test_actor_state_serializer_rejects_unsupported_type_annotations():
     for annotation in (complex, deque[int], list[Converters]):
         with pytest.raises(ConfigurationError, match="cannot be converted"):
             Converters().of(annotation)
+
+
+def test_generic_dataclass_is_refused_with_its_cause():
+    @dataclass
+    class Page(Generic[TypeVar("Item")]):
+        number: int
+
+    with pytest.raises(ConfigurationError, match="use a dataclass that is not generic"):
+        Converters().of(Page[int])
 
 
 @pytest.mark.slow
