@@ -8,8 +8,9 @@ from functools import wraps
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
+from orbit_net._actors.classes.argument_versions import parameter_versions
 from orbit_net._actors.classes.definition import TRANSACTIONAL
-from orbit_net._actors.classes.results import forget_shapes
+from orbit_net._actors.classes.results import result_shape
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import duration
@@ -84,7 +85,9 @@ class Actor(Generic[State]):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        forget_shapes()
+        # The methods that have been called so far may take or return the state of this class.
+        parameter_versions.cache_clear()
+        result_shape.cache_clear()
 
     def __init__(self, reference: AddressableReference | None = None) -> None:
         """A subclass's constructor takes the actor's reference or nothing, and need not call this one."""

@@ -16,14 +16,16 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
-from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, other_states_in_result, shape_of_result
+from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, shape_of_result, states_in_result
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from orbit_net._actors.classes.definition import ActorDefinition, MethodDefinition
+    from orbit_net._actors.classes.definition import MethodDefinition
     from orbit_net._actors.classes.encoding.conversion import Visitor
     from orbit_net._actors.classes.header import Header
 
@@ -51,7 +53,7 @@ def result_text(
     """Return the JSON of a result for the sender of ``header``. Raises :class:`Mismatch`."""
     text = method.result_text(value, header, unknown)
     if header.reads_marks and method.returns_classes:
-        return f'{_START}{definition.version},"{_shape(definition, method).text}",{text}]'
+        return f'{_START}{definition.version},"{result_shape(definition.actor_class, method).text}",{text}]'
     return text
 
 
@@ -67,7 +69,7 @@ def read_result(
     if not (method.returns_classes and _looks_marked(value)):
         return method.decode_result(value, keeper)
     _, version, written, value = value
-    expected, (shape, *others) = _shape(definition, method), written.split(" ")
+    expected, (shape, *others) = result_shape(definition.actor_class, method), written.split(" ")
     if written != expected.text and value is not None:
         _check_versions(others, expected)
     is_same_shape = shape == expected.own
@@ -109,14 +111,11 @@ def _looks_marked(value: Any) -> bool:
 
 
 @cache
-def _shape(definition: ActorDefinition, method: MethodDefinition) -> ResultShape:
-    function = method.parameters.function
+def result_shape(actor_class: type, method: MethodDefinition) -> ResultShape:
+    """Return the type in the mark of a method's results."""
+    definition, function = ActorDefinition.of(actor_class), method.parameters.function
     own = shape_of_result(definition, function)
-    versions = {} if own == STATE_SHAPE else other_states_in_result(definition, function)
+    versions = {} if own == STATE_SHAPE else states_in_result(definition, function)
+    versions.pop(name_of(actor_class), None)  # ``own`` covers it
     others = [f"{digest(name)}={version}" for name, version in sorted(versions.items())]
     return ResultShape(own, versions, " ".join([own, *others]))
-
-
-def forget_shapes() -> None:
-    """Compute the shapes anew, because the program has another actor class, whose state a result may contain."""
-    _shape.cache_clear()

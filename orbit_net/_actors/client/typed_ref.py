@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._actors.classes.argument_versions import parameter_versions, with_versions
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
@@ -74,8 +75,11 @@ class TypedRef(ActorRef):
                 given = definition.encode(*arguments)[is_named]
             else:
                 given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
-            if tags.latest[0] is not before and (tree := tags.tags_of(given, tuples=False)) is not None:
-                return given, arguments_text(method, tree)
+            tree = None if tags.latest[0] is before else tags.tags_of(given, tuples=False)
         except Mismatch as error:
             raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
+        if definition.has_classes and (versions := parameter_versions(self._definition.actor_class, definition)):
+            tree = with_versions(tree, given, versions)
+        if tree is not None:
+            return given, arguments_text(method, tree)
         return given, "null" if definition.has_classes or definition.returns_classes else ""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, Ty
 import anyio
 
 from orbit_net._actors.classes.actor import attach
+from orbit_net._actors.classes.argument_versions import version_conflict
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header
 from orbit_net._actors.classes.results import result_text
@@ -343,6 +344,9 @@ def _arguments(actor_class: ActorClass, invocation: Invocation, tags: str, turn:
     """Return a call's arguments. Raises :class:`InvocationFailed`, or an error of their classes."""
     method = actor_class.definition.method(invocation.method)
     try:
-        return turn.decoded(method, *tagged(*actor_class.bind(invocation), tags), is_tagged=bool(tags))
+        arguments = tagged(*actor_class.bind(invocation), tags)
+        if tags and (conflict := version_conflict(actor_class.definition.actor_class, method, tags)):
+            raise InvocationFailed(conflict)
+        return turn.decoded(method, *arguments, is_tagged=bool(tags))
     except Mismatch as error:
         raise InvocationFailed(f"invalid argument {error}") from None

@@ -25,7 +25,8 @@ Tree                                      Meaning
 ========================================= ===============================================================
 
 Trees nest: the entry for a field or an item can be any of these forms. For example, ``{".payments": ["Card", null]}``
-tags the first item of the field ``payments``.
+tags the first item of the field ``payments``. The root of a call's arguments may also have the entry ``versions``; see
+:mod:`..argument_versions`.
 """
 
 from __future__ import annotations

@@ -17,6 +17,7 @@ from orbit_net._actors.classes.schema.interfaces import broken_calls
 from orbit_net._actors.classes.schema.renamed_types import renaming
 from orbit_net._actors.classes.schema.rules import Finding, Verdict, compare
 from orbit_net._actors.classes.schema.schemas import field_names, interface_of, schema_of
+from orbit_net._actors.classes.schema.shared_states import holders_of, is_raised, refused_calls, unconverted_copies
 from orbit_net._actors.classes.schema.upgrade_steps import expected_gaps, review_steps, step_failures, step_leftovers
 
 if TYPE_CHECKING:
@@ -77,15 +78,21 @@ class Check:
         self.histories: dict[str, History] = {}
         schemas = {name: schema_of(one) for name, one in definitions.items() if one.stateful}
         new = {name: one for name, one in schemas.items() if deployed.get(name, Deployed()).is_empty}
+        raised = [
+            name for name in schemas if is_raised(deployed.get(name, Deployed()).history, definitions[name].version)
+        ]
         for name in self.errors:
             old = deployed.get(name, Deployed())
             if name in schemas:
-                self._state(name, definitions[name], schemas[name], old)
+                copies = _copies(name, definitions, deployed) if name in raised else []
+                self._state(name, definitions[name], schemas[name], old, copies)
             elif not old.is_empty:
                 self._left_behind(name, old, new)
             if (interface := old.interface or old.history.previous) and (name in definitions or old.is_empty):
                 current = interface_of(definitions[name]) if name in definitions else {"methods": {}}
                 self._warn(name, broken_calls(interface, current))
+                if kept := interface["methods"].keys() & current["methods"].keys():
+                    self._warn(name, refused_calls(definitions[name], kept, raised))
 
     def at_fault(self, *, strict: bool) -> list[str]:
         """Return the types that have errors, or with ``strict`` also warnings."""
@@ -110,9 +117,11 @@ class Check:
         else:
             self._warn(name, [Finding("removed-type", name, "it is not among the classes with state")])
 
-    def _state(self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed) -> None:
+    def _state(
+        self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed, copies: list[Finding]
+    ) -> None:
         """Check a type with state. The order of the rules is that of their messages."""
-        review = _review(schema, old)
+        review = _review(schema, old, copies)
         history, gaps = review_steps(review.history, schema)
         findings = [one for one in review.findings if _may_be_stored(one, old)]
         previous = old.history.previous
@@ -187,10 +196,21 @@ class Check:
         self.warnings[name] += _reused_versions(name, old, schema)
 
 
-def _review(schema: ActorSchema, old: Deployed) -> Review:
+def _copies(name: str, definitions: Mapping[str, ActorDefinition], deployed: Mapping[str, Deployed]) -> list[Finding]:
+    """Return a finding for each type whose actors may hold the state of ``name``, and which keeps its version."""
+    found = []
+    for holder in holders_of(name, definitions):
+        old = deployed.get(holder, Deployed())
+        previous = old.history.previous
+        if previous is not None and previous["version"] == definitions[holder].version and not old.is_empty:
+            found.append(unconverted_copies(holder))
+    return found
+
+
+def _review(schema: ActorSchema, old: Deployed, copies: list[Finding]) -> Review:
     """Return what a starting node would find."""
     findings = [] if old.is_empty else old.history.findings(schema)
-    review = Review(None, old.history, findings)
+    review = Review(None, old.history, findings + copies)
     if old.states is not None:
         review = review.for_reminders(schema, old.reminders)
     return review.after_approval(schema)

@@ -103,6 +103,7 @@ from orbit_net._actors.classes.schema.history import (
 )
 from orbit_net._actors.classes.schema.pending import PendingChecks
 from orbit_net._actors.classes.schema.schemas import digest, schema_of
+from orbit_net._actors.classes.schema.shared_states import holders_of, is_raised, unconverted_copies
 from orbit_net._actors.classes.schema.upgrade_steps import Gap, review_steps
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import list_actors
@@ -112,7 +113,7 @@ from orbit_net.errors import ConfigurationError, OrbitError, StorageError
 from orbit_net.model import AddressableReference, NoKey
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Mapping
 
     from orbit_net._actors.classes.definition import ActorDefinition
     from orbit_net._actors.classes.schema.rules import Finding
@@ -275,14 +276,31 @@ class Review(NamedTuple):
         return [text_of(actor_type, one) for one in self.findings if one not in errors]
 
 
-async def review(store: StateStore, actor_type: str, schema: ActorSchema) -> Review:
-    """Compare a schema with those of the store, and write nothing. Raises the errors of :func:`history_in`."""
+async def _copies(store: StateStore, name: str, definitions: Mapping[str, ActorDefinition]) -> list[Finding]:
+    """Return a finding for each type whose actors may hold the state of ``name``, and which has kept its version."""
+    found = []
+    for holder in holders_of(name, definitions):
+        # Another node of this deployment may have recorded the holder already, so its last schema does not tell.
+        stored = history_in(await store.load(record_of(holder)), holder).stored
+        if {one["version"] for one in stored} == {definitions[holder].version} and await has_actors(store, holder):
+            found.append(unconverted_copies(holder))
+    return found
+
+
+async def review(
+    store: StateStore, actor_type: str, schema: ActorSchema, definitions: Mapping[str, ActorDefinition]
+) -> Review:
+    """Compare a schema with those of the store, and write nothing. Raises the errors of :func:`history_in`.
+
+    ``definitions`` are the classes that are deployed with it.
+    """
     record = await store.load(record_of(actor_type))
     history = history_in(record, actor_type)
     findings = history.findings(schema)
+    copies = await _copies(store, actor_type, definitions) if is_raised(history, schema["version"]) else []
     if findings and not await has_actors(store, actor_type):
-        return Review(record, history.without_conflicts(schema), [])
-    found = Review(record, history, findings)
+        history, findings = history.without_conflicts(schema), []
+    found = Review(record, history, findings + copies)
     if any(one.method for one in findings):
         found = found.for_reminders(schema, await reminder_methods(store, actor_type))
     return found.after_approval(schema)
@@ -325,7 +343,7 @@ class SchemaGuard:
         """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
         errors: list[str] = []
         for name in sorted(self.pending - self.earlier.keys()):
-            errors += (await review(store, name, self.schemas[name])).errors(name, self._option)
+            errors += (await review(store, name, self.schemas[name], self.definitions)).errors(name, self._option)
         if errors:
             raise _incompatible(errors)
 
@@ -348,7 +366,7 @@ class SchemaGuard:
     async def _record(self, store: StateStore, name: str) -> None:
         schema = self.schemas[name]
         for _ in range(_ATTEMPTS):
-            found = await review(store, name, schema)
+            found = await review(store, name, schema, self.definitions)
             if errors := found.errors(name, self._option):
                 raise _incompatible(errors)
             history, gaps = review_steps(found.history, schema)

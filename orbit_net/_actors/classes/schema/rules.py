@@ -111,6 +111,11 @@ RULES: Final = {
         "another member of a union reads the stored values",
         f"add members only at the end, or {_CONVERT}",
     ),
+    "copied": Rule(
+        _ERROR,
+        "schema_version is raised, but not that of a class whose state contains this one",
+        "raise the schema_version of that class too, and convert its copies in an upgrade step",
+    ),
 }
 
 

@@ -41,7 +41,7 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.message import WellKnownBase
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from orbit_net._actors.classes.definition import ActorDefinition
     from orbit_net._rpc.codec.fields import Kind
@@ -101,21 +101,21 @@ def shape_of_result(definition: ActorDefinition, function: Callable[..., Any]) -
     """
     describer, state_type = _Describer(), state_type_of(definition.actor_class)
     result = describer.type(get_type_hints(function).get("return", Any))
-    classes = dict(describer.classes)
+    classes, has_state = dict(describer.classes), describer.has(state_type)
     state = describer.type(state_type)
     if result in (state, {"union": [state, "None"]}):
         return STATE_SHAPE
-    has_state = isinstance(state, dict) and state.get("class") in classes
     return digest([result, classes, definition.version if has_state else 0])
 
 
-def other_states_in_result(definition: ActorDefinition, function: Callable[..., Any]) -> dict[str, int]:
-    """Return the name and version of each actor class of this program whose state a method's result contains.
+def states_in(definition: ActorDefinition, annotations: Iterable[Any]) -> dict[str, int]:
+    """Return the name and version of each actor class of this program whose state some annotations contain.
 
-    The state of the method's own class is left out, since :func:`shape_of_result` covers it.
+    Several actor classes may have the state type of ``definition``. Of those, only ``definition`` counts.
     """
     describer, own_state = _Describer(), state_type_of(definition.actor_class)
-    describer.type(get_type_hints(function).get("return", Any))
+    for one in annotations:
+        describer.type(one)
     versions: dict[str, int] = {}
     left: list[Any] = [next(filter(is_typed, reversed(definition.actor_class.__mro__)))]  # Actor itself
     while left:
@@ -125,7 +125,20 @@ def other_states_in_result(definition: ActorDefinition, function: Callable[..., 
         if state is not own_state and describer.has(state):
             name = name_of(actor_class)
             versions[name] = max(actor_class.schema_version, versions.get(name, 0))
+    if describer.has(own_state):
+        versions[name_of(definition.actor_class)] = definition.version
     return versions
+
+
+def states_in_result(definition: ActorDefinition, function: Callable[..., Any]) -> dict[str, int]:
+    """Return :func:`states_in` for the result of a method."""
+    return states_in(definition, [get_type_hints(function).get("return", Any)])
+
+
+def states_in_parameters(definition: ActorDefinition, function: Callable[..., Any]) -> dict[str, int]:
+    """Return :func:`states_in` for the parameters of a method."""
+    hints, names = get_type_hints(function), list(inspect.signature(function).parameters)[1:]
+    return states_in(definition, [hints.get(name, Any) for name in names])
 
 
 def field_names(schema: ActorSchema) -> set[str]:
@@ -162,9 +175,10 @@ class _Describer:
         self._keys: dict[Any, str] = {}
 
     def has(self, kind: Any) -> bool:
-        """Return whether a class has been described."""
-        is_google_message = is_message(kind) and not issubclass(kind, betterproto2.Message)
-        return (kind.DESCRIPTOR if is_google_message else kind) in self._keys
+        """Return whether a class, or a subclass of it, has been described."""
+        if is_message(kind) and not issubclass(kind, betterproto2.Message):
+            return kind.DESCRIPTOR in self._keys
+        return any(isinstance(one, type) and kind in one.__mro__ for one in self._keys)
 
     def type(self, annotation: Any) -> Any:
         annotation = without_aliases(annotation)

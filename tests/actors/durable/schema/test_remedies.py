@@ -172,7 +172,8 @@ async def test_json_name_keeps_the_value_of_a_renamed_protobuf_field(actor_clust
 
 
 def test_every_remedy_is_applied_here():
-    applied = {"renamed-proto", *(one.id for one in CASES), *(one[0] for one in METHODS)}
+    # "copied" needs two classes, and is in replicated/test_shared_states.py.
+    applied = {"renamed-proto", "copied", *(one.id for one in CASES), *(one[0] for one in METHODS)}
     assert applied == {name for name, rule in RULES.items() if rule.remedy != "nothing"}
 
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.actor_stats import emit_reminder
 from orbit_net._actors.classes.actor import attach
+from orbit_net._actors.classes.argument_versions import version_conflict
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header, read_header
 from orbit_net._actors.classes.records import schedule
@@ -403,7 +404,10 @@ class DurableRunner:
     ) -> tuple[InvocationResult, Document]:
         """Run a method; return its result, and after a success the changed document."""
         result: InvocationResult
-        document, returned = context.document, False
+        document, returned, tags = context.document, False, context.header.tags
+        # Not with the arguments' conversion: a repeated call, which an older node has run, gets its kept result.
+        if tags and (conflict := version_conflict(self.definition.actor_class, method, tags)):
+            return refusal(conflict), document
         try:
             value = await getattr(self._actor, method.name)(*positional, **named)
             returned = True
