@@ -75,7 +75,11 @@ def shop(version, order_version=None):
         async def total(self) -> int:
             return sum(one.amount for one in self.state.paid)
 
-    return SimpleNamespace(Balance=Balance, Account=Account, Order=Order, classes=(Account, Order))
+    class Desk(Actor):
+        async def amount_of(self, balance: Balance) -> int:
+            return balance.amount
+
+    return SimpleNamespace(Balance=Balance, Account=Account, Order=Order, Desk=Desk, classes=(Account, Order))
 
 
 @BOTH_NODES
@@ -97,6 +101,14 @@ async def test_node_refuses_a_state_of_another_version_as_an_argument(actor_clus
             await call()
     assert await account.restore(None) == "NoneType"
     assert (await own.read(), await cluster.actor(nodes.Order, "ann").total()) == (nodes.Balance(1200), 0)
+
+
+async def test_class_without_state_refuses_a_state_of_another_version_too(actor_cluster):
+    old, new = shop(1), shop(2)
+    cluster = await actor_cluster(old.Desk)
+    assert await cluster.actor(old.Desk).amount_of(old.Balance(1200)) == 1200
+    with pytest.raises(InvocationFailed, match=r"Account in schema version 2, .* version 1"):
+        await cluster.actor(new.Desk).amount_of(new.Balance(12))
 
 
 @BOTH_NODES
