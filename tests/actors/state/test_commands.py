@@ -124,7 +124,7 @@ async def test_state_list_distinguishes_key_types_and_pages_with_after(run):
         await run(node, "invoke", "Wallet/a%0Ab", "deposit", [5], "--key-type", "id")
         balances = [await node.actors.actor(Wallet, key).balance() for key in (*keys.values(), "#5", "a\nb")]
         assert balances == [1, 2, 3, 4, 5]
-        assert [line[47:] for line in (await run(node, "state list", "Wallet")).splitlines()] == [
+        assert [line[51:] for line in (await run(node, "state list", "Wallet")).splitlines()] == [
             "ACTOR",
             "Wallet/5 --key-type int32",
             "Wallet/5 --key-type int",
