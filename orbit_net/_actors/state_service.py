@@ -171,7 +171,7 @@ class StateService(StateServiceBase):
             if await self._keeper.is_unused():
                 return CheckSchemaResponse()
             try:
-                found = await schema_guard.review(store, name, schema, {})
+                found = await schema_guard.review(store, name, schema, {})  # the request has no other class
             except schema_guard.Incompatible as error:
                 return CheckSchemaResponse(errors=[str(error)])
             if found.record is None and await schema_guard.has_actors(store, name):

@@ -65,7 +65,8 @@ These cases need care:
   The record stays as it is. The actor works again with code that can read the record, or after a repair.
 - If you raise ``schema_version``, you may reuse a removed field's name: the node trusts the upgrade step to drop the
   old values.
-- If an actor type has no stored actors, no change of its class keeps a node from starting.
+- If an actor type has no stored actors, no change of its class keeps a node from starting, except a raised version
+  of a state of which other actors hold copies (:mod:`.shared_states`).
 - Raising ``schema_version`` does not help with a change to reminders, because an upgrade step converts only the
   state, and not the stored reminders.
 - Stored reminders contain arguments, so a change of a method's parameters can break them. A node therefore reads the
