@@ -4,7 +4,8 @@ from typing import TYPE_CHECKING
 
 from orbit_net._actors.actor_type import idempotent, reentrant, stored_as
 from orbit_net._actors.client.cluster_client import ClusterClient, connect
-from orbit_net._actors.client.reference import ActorProxy, ActorRef
+from orbit_net._actors.client.proxy import ActorProxy
+from orbit_net._actors.client.reference import ActorRef
 from orbit_net._actors.sharded.actor_node import ActorNode
 from orbit_net._actors.sharded.hosting.actor_server import ActorServer
 from orbit_net._actors.sharded.settings import ActorSettings

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from orbit_net._actors.actor_stats import reported
 from orbit_net._actors.actor_type import Marks, is_typed, marks_of, name_of
-from orbit_net._actors.client.reference import ActorProxy, ActorRef
+from orbit_net._actors.client.proxy import ActorProxy
+from orbit_net._actors.client.reference import ActorRef
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.failing_loops import failure_checkpoint
 from orbit_net._base.aio.lifecycle import Openable

@@ -1,11 +1,9 @@
-"""Client-side handles of an actor: an untyped reference, and a proxy with the methods of its class."""
+"""The handle that invokes an actor by method name."""
 
 from __future__ import annotations
 
-import inspect
 from typing import TYPE_CHECKING, Any, Protocol
 
-from orbit_net._actors.actor_type import MethodParameters
 from orbit_net._base.public import set_module
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import Timeout, timeout_of
@@ -14,7 +12,8 @@ from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    import inspect
+    from collections.abc import Awaitable, Sequence
 
     from orbit_net.model import AddressableReference, NodeId
 
@@ -109,53 +108,3 @@ def arguments_text(method: str, given: Any) -> str:
         return write_json(given)
     except (TypeError, ValueError) as error:
         raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error
-
-
-@set_module("orbit_net.actors")
-class ActorProxy:
-    """A proxy whose methods invoke the same methods of a remote actor. Get one from :meth:`ActorNode.proxy`."""
-
-    __slots__ = ("_actor_class", "_ref")
-
-    def __init__(self, actor_class: type, ref: ActorRef) -> None:
-        if isinstance(actor_class, str):  # type: ignore[unreachable]
-            raise ConfigurationError("a proxy needs the actor's class: for the name of a type, use ref()")
-        self._actor_class = actor_class
-        self._ref = ref
-
-    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        method = None if name.startswith("_") else MethodParameters.of(getattr(self._actor_class, name, None))
-        if method is None:
-            raise AttributeError(f"{self._actor_class.__name__} has no async method {name!r}")
-        ref = self._ref
-
-        async def call(*positional: Any, **named: Any) -> Any:
-            # Check the arguments locally, as a direct call would. Send them by position if possible, which every peer
-            # accepts.
-            if not named:
-                method.check(positional, named)
-                given: Any = list(positional)
-            elif not positional and method.has(named):
-                given = named
-            else:
-                given = _named(method.signature.bind(None, *positional, **named))
-            return await ref.carry(name, given, method.signature)
-
-        return call
-
-    def __repr__(self) -> str:
-        return f"<ActorProxy {self._ref.reference}>"
-
-
-def _named(bound: inspect.BoundArguments) -> dict[str, Any]:
-    """Return all arguments by name. Raises :class:`ConfigurationError` for positional-only parameters."""
-    named: dict[str, Any] = {}
-    for name, value in list(bound.arguments.items())[1:]:
-        kind = bound.signature.parameters[name].kind
-        if kind is inspect.Parameter.VAR_KEYWORD:
-            named.update(value)
-        elif kind in (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.POSITIONAL_ONLY):
-            raise ConfigurationError(f"{name} cannot be passed by name; pass all arguments by position")
-        else:
-            named[name] = value
-    return named

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import anyio
 
-from orbit_net._actors.classes.encoding.conversion import visiting
-from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.classes.header import LANES
-from orbit_net._actors.classes.records.fingerprint import Fingerprint
-from orbit_net._actors.classes.turn import tagged
 from orbit_net._actors.replicated.executor import key_field
 from orbit_net._actors.replicated.holds import Line
+from orbit_net._actors.replicated.keys import CallKeys
 from orbit_net._actors.replicated.rows import LANE
 from orbit_net._actors.replicated.step import Lack
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.aio.backend import current_backend
-from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.forwarding.core import ResentTooOften
 from orbit_net._transports.streams.failure import refusal
@@ -96,7 +92,7 @@ class Calls:
     ) -> None:
         self._name = name
         self._group = group
-        self._classes = classes
+        self._keys = CallKeys(classes, voters)
         self._voters = voters
         self._holds = holds
         self._reentrant = {(kind, method) for kind, each in classes.items() for method in each.reentrant}
@@ -164,7 +160,7 @@ class Calls:
         lane = (_lane_row(header, reference), header.sequence, header.repeated, header.derived) if header.slot else None
         what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
         request = "call", *what, lane, member, resumes
-        key = self._key(invocation, header) if header.key else None
+        key = self._keys.key_of(invocation, header) if header.key else None
         send_by = min(call.deadline, now() + call.patience)
         deadline = min(call.deadline, send_by + call.patience)
         while True:
@@ -205,25 +201,3 @@ class Calls:
             return _Held(result[1])
         reason = self._voters.why_nowhere(Lack(*result[1:]))
         return None if reason is None else refusal(reason)
-
-    def _key(self, invocation: Invocation, header: Header) -> IdempotencyKey:
-        name = f"actor/{id_of(invocation.reference)} {header.key}"  # no ID has a space
-        return IdempotencyKey(name, self._fingerprint(invocation, header), DEFAULT_TTL)
-
-    def _fingerprint(self, invocation: Invocation, header: Header) -> str:
-        """Return what all voters take for the same call. Raises :class:`Overloaded` if only another can know that."""
-        actor_type = invocation.reference.addressable_type
-        try:
-            actor_class = self._classes[actor_type]
-            sent: Any = tagged(*actor_class.bind(invocation), header.tags)
-            method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
-            arguments = visiting(unknown, method.decode, *sent)
-            found = Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
-        except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
-            if self._voters.has_other_code(actor_type):
-                text = (
-                    f"{invocation.reference}.{invocation.method} was not run: with a key, it needs a node with its code"
-                )
-                raise Overloaded(text) from None
-            return ""
-        return found.digests.split()[-1] if header.origin else found.canonical

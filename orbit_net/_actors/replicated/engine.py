@@ -15,7 +15,8 @@ from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
 from orbit_net._actors.classes.schema.guard import Incompatible, SchemaGuard, record_of
 from orbit_net._actors.classes.schema.renamed_types import check_new_type
-from orbit_net._actors.client.reference import ActorProxy, ActorRef
+from orbit_net._actors.client.proxy import ActorProxy
+from orbit_net._actors.client.reference import ActorRef
 from orbit_net._actors.replicated.calls import Calls
 from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.executor import CallExecutor

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._actors.client.reference import ActorProxy
+from orbit_net._actors.client.proxy import ActorProxy
 from orbit_net._transports.streams.arguments import in_order, unwrapped
 from orbit_net._transports.streams.handshake import UnidentifiedPeers
 from orbit_net._transports.streams.link import Link

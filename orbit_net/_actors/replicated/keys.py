@@ -1,0 +1,52 @@
+"""Turns the idempotency key of an actor's call into one of the Raft group. No I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from orbit_net._actors.classes.encoding.conversion import visiting
+from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.classes.records.fingerprint import Fingerprint
+from orbit_net._actors.classes.turn import tagged
+from orbit_net._actors.state.ids import id_of
+from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey
+from orbit_net.errors import Overloaded
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from orbit_net._actors.classes.actor_class import ActorClass
+    from orbit_net._actors.classes.header import Header
+    from orbit_net._actors.replicated.voters import VoterCode
+    from orbit_net.model import Invocation
+
+
+class CallKeys:
+    """The keys of the calls that a member with ``classes`` receives."""
+
+    def __init__(self, classes: Mapping[str, ActorClass], voters: VoterCode) -> None:
+        self._classes = classes
+        self._voters = voters
+
+    def key_of(self, invocation: Invocation, header: Header) -> IdempotencyKey:
+        """Return the key of a call that has one. Raises :class:`Overloaded` if only another voter can compute it."""
+        name = f"actor/{id_of(invocation.reference)} {header.key}"  # no ID has a space
+        return IdempotencyKey(name, self._fingerprint(invocation, header), DEFAULT_TTL)
+
+    def _fingerprint(self, invocation: Invocation, header: Header) -> str:
+        """Return what all voters take for the same call. Raises :class:`Overloaded` if only another can know that."""
+        actor_type = invocation.reference.addressable_type
+        try:
+            actor_class = self._classes[actor_type]
+            sent: Any = tagged(*actor_class.bind(invocation), header.tags)
+            method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
+            arguments = visiting(unknown, method.decode, *sent)
+            found = Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
+        except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
+            if self._voters.has_other_code(actor_type):
+                text = (
+                    f"{invocation.reference}.{invocation.method} was not run: with a key, it needs a node with its code"
+                )
+                raise Overloaded(text) from None
+            return ""
+        return found.digests.split()[-1] if header.origin else found.canonical
