@@ -16,8 +16,15 @@ from orbit_net._transports.streams.settings import LinkSettings
 
 if TYPE_CHECKING:
     from orbit_net._actors.classes.actor import Actor, transactional
+    from orbit_net._actors.classes.current_reminder import CurrentReminder
 else:
-    __getattr__, __dir__ = lazy_exports(__name__, {"orbit_net._actors.classes.actor": ["Actor", "transactional"]})
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "orbit_net._actors.classes.actor": ["Actor", "transactional"],
+            "orbit_net._actors.classes.current_reminder": ["CurrentReminder"],
+        },
+    )
 
 __all__ = [
     "Actor",
@@ -28,6 +35,7 @@ __all__ = [
     "ActorSettings",
     "ClusterClient",
     "CurrentInvocation",
+    "CurrentReminder",
     "Invoke",
     "LinkSettings",
     "OrbitConnectionService",

@@ -6,9 +6,10 @@ import inspect
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, overload
 
 from orbit_net._actors.classes.argument_versions import parameter_versions
+from orbit_net._actors.classes.current_reminder import CurrentReminder, next_attempt_of
 from orbit_net._actors.classes.definition import TRANSACTIONAL
 from orbit_net._actors.classes.results import result_shape
 from orbit_net._actors.classes.turn import Turn
@@ -57,6 +58,24 @@ def transactional(function: Function) -> Function:
     return marked  # type: ignore[no-any-return]
 
 
+class _RunningReminder:
+    """The attribute ``reminder``. Unlike a property, it gives way to an instance's own attribute of that name."""
+
+    @overload
+    def __get__(self, actor: None, kind: type) -> Self: ...
+
+    @overload
+    def __get__(self, actor: Actor[Any], kind: type) -> CurrentReminder | None: ...
+
+    def __get__(self, actor: Actor[Any] | None, kind: type) -> Self | CurrentReminder | None:
+        if actor is None:
+            return self
+        turn = calling.get()
+        if not isinstance(turn, Turn) or turn.reminder is None or turn.owner is not _owner(actor):
+            return None
+        return next_attempt_of(*turn.reminder)
+
+
 @set_module("orbit_net.actors")
 class Actor(Generic[State]):
     """An actor whose state is saved before each response, and whose arguments and results follow their annotations.
@@ -80,6 +99,9 @@ class Actor(Generic[State]):
 
     None retires a version and all before it: an actor that is still stored in one of them fails, and stays intact.
     """
+
+    reminder = _RunningReminder()
+    """The :class:`CurrentReminder` in a reminder's turn. It is None in any call, also in one that a reminder makes."""
 
     _orbit_owner: Owner | None = None
 
@@ -147,7 +169,8 @@ class Actor(Generic[State]):
             method: An async method of this actor, such as ``self._expire``. It is stored by name.
             arguments: The method's arguments.
             after: The delay until it first fires, in seconds or as a timedelta. The default is ``every``.
-            at: The time at which it first fires, with a time zone, instead of ``after``.
+            at: The time at which it first fires, with a time zone, instead of ``after``. If that has passed, it fires
+                once immediately, and a period still counts from ``at``.
             every: The period, if it repeats. Periods that were missed entirely are skipped.
         """
         turn = _turn(self)

@@ -6,7 +6,7 @@ import inspect
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._actors.actor_type import ActorType
+from orbit_net._actors.actor_type import ActorType, marks_of
 from orbit_net._actors.classes.actor import Actor
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
@@ -26,6 +26,7 @@ class ActorClass(ActorType):
         local = {one for one in _OWN if not inspect.iscoroutinefunction(getattr(actor_class, one))}
         super().__init__(actor_class, name, factory, local)
         self.public_methods = self.invocable
+        self.idempotent = marks_of(actor_class).idempotent
         self.invocable |= {RELEASE, REMIND, REPAIR}
         self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
         for method in self._methods:

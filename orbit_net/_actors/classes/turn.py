@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from contextlib import suppress
+from inspect import CORO_CREATED, getcoroutinestate
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from orbit_net._actors.classes.encoding.conversion import Mismatch, visiting
 from orbit_net._actors.classes.encoding.parts import attribute_within
@@ -17,10 +18,10 @@ from orbit_net._actors.classes.records.reminders import Reminder
 from orbit_net._base.strict_json import read_json
 from orbit_net._transports.streams.chain import WaitChain
 from orbit_net._transports.streams.failure import failure_of
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, InvocationFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Coroutine, Iterable, Mapping, Sequence
     from contextlib import AbstractContextManager
     from uuid import UUID
 
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference, Key
 
 _MAX_MILLISECONDS: Final = 1 << 60
+_EARLIEST: Final = 1_000
+"""The first due time that the stores' indexes can hold."""
 
 
 class Owner(Protocol):
@@ -59,9 +62,19 @@ def tagged(placed: Sequence[Any], named: Mapping[str, Any], tags: str) -> tuple[
     return (placed, with_tags(named, tree)) if named else (with_tags(list(placed), tree), named)
 
 
+def _milliseconds(seconds: float) -> int:
+    return min(ceil(seconds * 1_000), _MAX_MILLISECONDS)
+
+
 def abort_reason(error: BaseException) -> str:
     """Return why a transaction aborts whose transactional method has raised."""
     return f"the transaction was aborted: {failure_of('its transactional method', error).description}"
+
+
+class _ExpectedCall(NamedTuple):
+    call: Coroutine[Any, Any, Any]
+    callee: AddressableReference
+    method: str
 
 
 class Turn(WaitChain):
@@ -72,9 +85,10 @@ class Turn(WaitChain):
     Attributes:
         document: With the turn's changes, except those to the state object.
         aborted: Why the turn must not be saved, if a transactional method has failed after a change.
+        reminder: The name and the stored form of the reminder that the turn runs, or None.
     """
 
-    __slots__ = ("_state", "aborted", "document", "owner", "unknown")
+    __slots__ = ("_expected", "_state", "aborted", "document", "owner", "reminder", "unknown")
 
     def __init__(
         self, owner: Owner, document: Document, asked: Iterable[WaitingTurn] = (), claim: ActorClaim | None = None
@@ -84,7 +98,29 @@ class Turn(WaitChain):
         self.document = document
         self.unknown: UnknownFields | None = None
         self.aborted = ""
+        self.reminder: tuple[str, Reminder] | None = None
         self._state: WorkingState | None = None
+        self._expected: list[_ExpectedCall] = []
+
+    @property
+    @abstractmethod
+    def must_await_calls(self) -> bool:
+        """Whether a call that is created now, and has not started by the end of the turn, is an error."""
+
+    def expect_start(self, call: Coroutine[Any, Any, Any], callee: AddressableReference, method: str) -> None:
+        """Record the coroutine of a proxy's call that the turn has created."""
+        if self.must_await_calls and not self.over:
+            self._expected.append(_ExpectedCall(call, callee, method))
+
+    def _check_calls_started(self) -> None:
+        """Raise :class:`InvocationFailed` for a missing ``await``, which would save only a part of the changes."""
+        unstarted = [each for each in self._expected if getcoroutinestate(each.call) == CORO_CREATED]
+        self._expected.clear()
+        for each in unstarted:
+            each.call.close()  # or a task could still make the call of a turn that has failed
+        if unstarted:
+            first = unstarted[0]
+            raise InvocationFailed(f"nothing was saved: the call of {first.callee}.{first.method} was never awaited")
 
     @abstractmethod
     def atomically(self, name: str) -> AbstractContextManager[None]:
@@ -181,7 +217,12 @@ class Turn(WaitChain):
         self.document = Document(None, {}, self.document.receipts.of_deleted_state(self._now()))
 
     def finish(self, actor: object | None, *, may_save: bool = True) -> Document:
-        """Return the document with all changes. Raises :class:`Mismatch` for state that does not fit its type."""
+        """Return the document with all changes.
+
+        Raises :class:`Mismatch` for state that does not fit its type, and :class:`InvocationFailed` for a lost call.
+        """
+        if self._expected:
+            self._check_calls_started()
         if (receipts := self.document.receipts).deleted:
             self.document = self.document._replace(receipts=receipts.without_expired(self._now()))
         document, state = self.document, self._state
@@ -234,17 +275,18 @@ class Turn(WaitChain):
     ) -> None:
         """Add or replace a reminder. It first fires at the timestamp ``at``, or else in ``after`` seconds.
 
-        A past ``at`` is kept, since this clock may be ahead. With a period, the schedule starts now instead.
+        A past ``at`` is kept, since this clock may be ahead. With a period, only its last missed time is.
         """
         self._require_state()
         given, tags = self._scheduled(method, arguments, is_saved=True)
         now = self.owner.clock()
-        if at is not None and every is not None and at < now:
-            at = None
-        due = min(ceil((now + after if at is None else max(at, 1)) * 1_000), _MAX_MILLISECONDS)
-        period = None if every is None else min(ceil(every * 1_000), _MAX_MILLISECONDS)
-        since = int(now * 1_000) if at is None and period is not None else None
-        reminder = Reminder(method, read_json(given), due, period, since=since, tags=tags)
+        due = _milliseconds(now + after if at is None else at)
+        period = None if every is None else _milliseconds(every)
+        since = None
+        if period is not None and (at is None or at <= now):
+            since = int(now * 1_000)  # the schedule depends on this clock, and is corrected if that goes back
+            due += max(since - due, 0) // period * period
+        reminder = Reminder(method, read_json(given), max(due, _EARLIEST), period, since=since, tags=tags)
         self.document = self.document.with_reminder(name, reminder)
 
     def cancel_reminder(self, name: str) -> bool:

@@ -30,7 +30,7 @@ from orbit_net._rpc.overload.start_queue import Lane
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
 from orbit_net._transports.streams.call_order import Line, Place, PlacedInvocation
 from orbit_net._transports.streams.caller_credentials import CallerCredentials
-from orbit_net._transports.streams.chain import calling, cannot_wait, chain_of, comes_back
+from orbit_net._transports.streams.chain import calling, chain_of, comes_back
 from orbit_net._transports.streams.failure import exception_for
 from orbit_net._transports.streams.fault import INTERRUPTIONS, Fault
 from orbit_net._transports.streams.pending_invocation import AwaitedInvocation, LocalInvocation, oversize
@@ -622,8 +622,7 @@ class Invoker:
 
 def _check_chain(invocation: Invocation, caller: WaitChain, reentrant: Collection[tuple[str, str]]) -> None:
     """Reject an invocation of an actor that is waiting in the same call chain, unless the method is re-entrant."""
-    if not caller.may_wait:
-        raise cannot_wait(invocation.reference)
+    caller.check_may_send(invocation.reference)
     if invocation.reference in caller.chain():
         if (invocation.reference.addressable_type, invocation.method) in reentrant:
             return

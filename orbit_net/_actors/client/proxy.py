@@ -3,16 +3,45 @@
 from __future__ import annotations
 
 import inspect
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self
 
 from orbit_net._actors.actor_type import MethodParameters
 from orbit_net._base.public import set_module
+from orbit_net._transports.streams.chain import calling
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from orbit_net._actors.client.reference import ActorRef
+    from orbit_net.model import AddressableReference
+
+
+class _TurnsMethod(partial["Coroutine[Any, Any, Any]"]):
+    """A proxy's method that reports each new coroutine to the running turn, which can then detect a missing ``await``.
+
+    An ``async def`` runs no code until it is awaited. A plain function would fail ``inspect.iscoroutinefunction``,
+    which looks through a ``partial``.
+    """
+
+    __name__: str
+    __qualname__: str
+    _callee: AddressableReference
+
+    @classmethod
+    def of(cls, call: Callable[..., Coroutine[Any, Any, Any]], callee: AddressableReference, name: str) -> Self:
+        method = cls(call)
+        method.__name__ = name
+        method.__qualname__ = name
+        method._callee = callee
+        return method
+
+    def __call__(self, /, *positional: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+        call = self.func(*positional, **named)
+        if (turn := calling.get()) is not None:
+            turn.expect_start(call, self._callee, self.__name__)
+        return call
 
 
 @set_module("orbit_net.actors")
@@ -45,7 +74,8 @@ class ActorProxy:
                 given = _named(method.signature.bind(None, *positional, **named))
             return await ref.carry(name, given, method.signature)
 
-        return call
+        # Hot path: outside an actor, a call has no turn that must know of it.
+        return call if calling.get() is None else _TurnsMethod.of(call, ref.reference, name)
 
     def __repr__(self) -> str:
         return f"<ActorProxy {self._ref.reference}>"

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager, nullcontext
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 
 from orbit_net._actors.classes.header import LANES
-from orbit_net._actors.replicated.executor import key_field
+from orbit_net._actors.replicated.executor import NOT_KEPT, key_field
 from orbit_net._actors.replicated.holds import Line
 from orbit_net._actors.replicated.keys import CallKeys
-from orbit_net._actors.replicated.rows import LANE
+from orbit_net._actors.replicated.large_results import LargeResults
+from orbit_net._actors.replicated.rows import LANE, RECORD
 from orbit_net._actors.replicated.step import Lack
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import MAX_ID
@@ -20,15 +22,17 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.forwarding.core import ResentTooOften
 from orbit_net._transports.streams.failure import refusal
-from orbit_net._transports.streams.reply_to import DEADLOCK, SAVE_FAILED, SETTLED
+from orbit_net._transports.streams.reply_to import DEADLOCK, SAVE_FAILED, SAVE_IN_DOUBT, SETTLED
 from orbit_net.errors import NotLeader, OutcomeUnknown, Overloaded, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Iterator, Mapping
+    from contextlib import AbstractContextManager
 
     from orbit_net._actors.classes.actor_class import ActorClass
     from orbit_net._actors.classes.header import Header
     from orbit_net._actors.replicated.holds import Holds
+    from orbit_net._actors.replicated.view import TableView
     from orbit_net._actors.replicated.voters import VoterCode
     from orbit_net._transports.common.replication import Outcome
     from orbit_net._transports.raft.system_client import SystemClient
@@ -36,6 +40,11 @@ if TYPE_CHECKING:
 
 _PAUSE: Final = 0.05
 """Seconds before a call is submitted again that the leader has not run."""
+_POLL: Final = 1.0
+"""Seconds after which the first call of a line is sent again, although the held actor has not changed.
+
+A hold ends without a write if its leader is replaced, or if that write fails.
+"""
 _SHORT_ID: Final = MAX_ID // 16
 """Characters of a type and a key that certainly fit an ID, although each may need twelve there."""
 _REUSED: Final = "the idempotency key was already used with another method or other arguments"
@@ -66,9 +75,10 @@ class Call:
     Attributes:
         patience: The seconds for which it waits for a leader that can run it, and again for that leader's response.
         waiter: The row of the actor whose reminder makes it.
+        while_held: Returns the block in which it waits for held actors.
     """
 
-    __slots__ = ("deadline", "header", "invocation", "patience", "waiter")
+    __slots__ = ("deadline", "header", "invocation", "patience", "waiter", "while_held")
 
     def __init__(
         self, invocation: Invocation, header: Header, deadline: float, patience: float = inf, waiter: str = ""
@@ -78,6 +88,7 @@ class Call:
         self.deadline = deadline
         self.patience = patience
         self.waiter = waiter
+        self.while_held: Callable[[], AbstractContextManager[None]] = nullcontext
 
     def not_run(self, obstacle: str) -> Overloaded:
         """Return the error of a call that has certainly not run."""
@@ -85,73 +96,101 @@ class Call:
 
 
 class Calls:
-    """The calls that the member ``name`` of ``group`` takes. Its ``classes`` need not be the leader's."""
+    """The calls that the member of ``group`` with ``view`` takes. Its ``classes`` need not be the leader's."""
 
     def __init__(
-        self, name: str, group: SystemClient, classes: Mapping[str, ActorClass], voters: VoterCode, holds: Holds
+        self, view: TableView, group: SystemClient, classes: Mapping[str, ActorClass], voters: VoterCode, holds: Holds
     ) -> None:
-        self._name = name
+        self._name = view.node.node_id.key
+        self._view = view
         self._group = group
         self._keys = CallKeys(classes, voters)
         self._voters = voters
         self._holds = holds
         self._reentrant = {(kind, method) for kind, each in classes.items() for method in each.reentrant}
         self._numbers = count()
-        self._lines: dict[AddressableReference, Line] = {}
+        self._lines: dict[AddressableReference | str, Line] = {}
+        """By reference, the calls of a held actor. By its row, the other calls that need it."""
+        self._large_results = LargeResults()
+        view.node.system.after_large_entry = self._large_results.note
 
     async def run(self, call: Call) -> str | InvocationFailure:
         """Return a call's result as JSON, or its failure.
 
         Raises :class:`Overloaded` if it has not run, and :class:`OutcomeUnknown` if it may have.
         """
-        reference, number = call.invocation.reference, next(self._numbers)
-        if call.waiter or (self._reentrant and (reference.addressable_type, call.invocation.method) in self._reentrant):
-            return await self._run_out_of_line(call)
-        if self._lines and reference in self._lines:
-            return await self._run_in_line(call, number, was_held=False)
-        result = await self._submit(call, self._name, resumes=False)
-        return await self._run_in_line(call, number, was_held=True) if isinstance(result, _Held) else result
-
-    async def _run_in_line(self, call: Call, number: int, *, was_held: bool) -> str | InvocationFailure:
         reference = call.invocation.reference
-        while True:
-            line = self._lines.setdefault(reference, Line())
-            line.is_blocked |= was_held
-            line.enter(number)
-            try:
-                with anyio.CancelScope(deadline=call.deadline) as waiting:
-                    await anyio.sleep(_PAUSE if was_held else 0)
-                    await line.wait_first(number)
-                if waiting.cancelled_caught:
-                    raise call.not_run(_HELD)
-                while line.is_blocked:
-                    if not isinstance(result := await self._submit(call, self._name, resumes=True), _Held):
-                        line.is_blocked = False
-                        return result
-                    if anyio.current_time() + _PAUSE >= call.deadline:
-                        raise call.not_run(_HELD)
-                    await anyio.sleep(_PAUSE)
-                    await line.wait_first(number)
-            finally:
-                line.leave(number)
-                if not line.numbers:
-                    del self._lines[reference]
-            if not isinstance(result := await self._submit(call, self._name, resumes=False), _Held):
-                return result
-            was_held = True
-
-    async def _run_out_of_line(self, call: Call) -> str | InvocationFailure:
-        """Run a call that must not wait behind others: they may be waiting for its own reminder."""
-        while isinstance(result := await self._submit(call, "", resumes=False), _Held):
-            if self._holds.leads_to(result.row, call.waiter):
-                return refusal(_CYCLE, DEADLOCK)
-            if anyio.current_time() + _PAUSE >= call.deadline:
-                raise call.not_run(_HELD)
-            with self._holds.waiting(call.waiter, result.row):
-                await anyio.sleep(_PAUSE)
+        number = next(self._numbers)
+        # A reminder's call and a re-entrant one must not wait behind others, which may be waiting for that reminder.
+        is_reentrant = self._reentrant and (reference.addressable_type, call.invocation.method) in self._reentrant
+        member = "" if call.waiter or is_reentrant else self._name
+        if member and self._lines and reference in self._lines:
+            return await self._run_after_holds(call, number, member, None)
+        result = await self._submit(call, member)
+        if isinstance(result, _Held):
+            return await self._run_after_holds(call, number, member, result)
         return result
 
-    async def _submit(self, call: Call, member: str, *, resumes: bool) -> str | InvocationFailure | _Held:
+    async def _run_after_holds(
+        self, call: Call, number: int, member: str, held: _Held | None
+    ) -> str | InvocationFailure:
+        """Run a call that was turned away, or else one that follows such calls of its actor."""
+        reference = call.invocation.reference
+        own_row = RECORD + id_of(reference)
+        with call.while_held():
+            while True:
+                row = own_row if held is None else held.row
+                if call.waiter and self._holds.leads_to(row, call.waiter):
+                    return refusal(_CYCLE, DEADLOCK)
+                name = reference if member and row == own_row else row
+                with self._holds.waiting(call.waiter, row), self._place_in(name, number) as line:
+                    line.is_blocked |= held is not None
+                    result = await self._wait_in(line, number, call, member, row)
+                if result is None:
+                    result = await self._submit(call, member)
+                if not isinstance(result, _Held):
+                    return result
+                held = result
+
+    @contextmanager
+    def _place_in(self, name: AddressableReference | str, number: int) -> Iterator[Line]:
+        line = self._lines.setdefault(name, Line())
+        line.enter(number)
+        try:
+            yield line
+        finally:
+            line.leave(number)
+            if not line.numbers:
+                del self._lines[name]
+
+    async def _wait_in(
+        self, line: Line, number: int, call: Call, member: str, row: str
+    ) -> str | InvocationFailure | _Held | None:
+        """Wait until ``row`` is released. Return None if an earlier call has found that, or else this one's outcome."""
+        text = self._view.table.get(row)
+        # The calls that were turned away together with this one must enter the line first.
+        pause = _PAUSE if line.is_blocked else 0.0
+        while True:
+            with anyio.CancelScope(deadline=call.deadline) as waiting:
+                if pause == _POLL:
+                    await self._view.wait_for_change(row, text, _POLL)
+                else:
+                    await anyio.sleep(pause)
+                await line.wait_first(number)
+            if waiting.cancelled_caught or anyio.current_time() >= call.deadline:
+                raise call.not_run(_HELD)
+            if not line.is_blocked:
+                return None
+            # A hold ends shortly after its last write, so the attempt that such a write has woken may come too early.
+            has_changed = self._view.table.get(row) != text
+            text = self._view.table.get(row)
+            result = await self._submit(call, member, row)
+            if not (isinstance(result, _Held) and result.row == row):
+                line.is_blocked = False
+                return result
+            pause = _PAUSE if has_changed else _POLL
+
+    async def _submit(self, call: Call, member: str, resumes: str | bool = False) -> str | InvocationFailure | _Held:
         invocation, header, now = call.invocation, call.header, current_backend().clock
         reference = invocation.reference
         field = key_field(reference)
@@ -159,7 +198,9 @@ class Calls:
             return refusal(f"the actor's type and key exceed {MAX_ID:,} characters, with their escapes")
         lane = (_lane_row(header, reference), header.sequence, header.repeated, header.derived) if header.slot else None
         what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
-        request = "call", *what, lane, member, resumes
+        request: tuple[Any, ...] = "call", *what, lane, member, resumes  # the fields of a CallRequest
+        if call.waiter and not header.key:
+            request = *request, True
         key = self._keys.key_of(invocation, header) if header.key else None
         send_by = min(call.deadline, now() + call.patience)
         deadline = min(call.deadline, send_by + call.patience)
@@ -195,6 +236,8 @@ class Calls:
             return result
         if result is None:  # that leader is starting
             return None
+        if result[0] == "failed" and result[1] == NOT_KEPT:
+            return self._large_results.find(result[3]) or refusal(NOT_KEPT, SAVE_IN_DOUBT)
         if result[0] == "failed":
             return refusal(*result[1:])
         if result[0] == "held":

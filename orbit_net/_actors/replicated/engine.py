@@ -39,6 +39,7 @@ from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from contextvars import Context
     from uuid import UUID
 
     from orbit_net._actors.classes.actor_class import ActorClass
@@ -104,7 +105,7 @@ class GroupActors:
         self._tasks = tasks
         self._timing = timing
         self.voters = VoterCode(node, classes, tasks)
-        self.calls = Calls(node.node_id.key, group, classes, self.voters, self.holds)
+        self.calls = Calls(states.view, group, classes, self.voters, self.holds)
         self.executor = CallExecutor(self, worker, group.key_time, node.config.election_timeout[0])
         self._sender = OwnSender(self.calls, check_open, self)
         self._dropped = DroppedFields()
@@ -132,12 +133,16 @@ class GroupActors:
             ref.use_key(idempotency_key)
         return ActorProxy(actor_class, ref)
 
+    def new_context(self) -> Context:
+        """Return the context variables for one turn."""
+        return self._tasks.context.copy()
+
     # --- in the background -----------------------------------------------------------------------
 
     async def admit(self) -> None:
         """Wait until the group has recorded the classes, and start running them. Raises :class:`ConfigurationError`."""
         await self._record_classes()
-        self.executor.start(self._tasks.context)
+        self.executor.start()
         self.is_admitted = True
         self._tasks.start_soon(self._lead)
         self._tasks.start_soon(self._keep_house)

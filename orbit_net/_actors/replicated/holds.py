@@ -1,8 +1,10 @@
 """Keeps calls away from an actor whose reminder waits, and keeps their order. No I/O.
 
-The leader *turns away* a call that reaches a held actor: it discards the call, and the member that has sent it tries
-again. Until that member *resumes*, the leader also turns away its later calls of the same actor, which were already on
-their way. The member keeps all of them in a :class:`Line`.
+The leader *turns away* a call that reaches a held actor: it discards the call, and the member that has sent it keeps it
+in a :class:`Line`, of which only the first is sent again.
+
+The calls of the held actor itself keep their order. So until the member *resumes*, the leader also turns away its later
+calls of that actor, which were already on their way. A call of another actor that needs the held one delays no other.
 """
 
 from __future__ import annotations
@@ -51,6 +53,17 @@ class Holds:
         self.rows.clear()
         self.turned_away.clear()
 
+    def keeps_turning_away(self, member: str, reference: AddressableReference, resumes: str | bool) -> str | None:
+        """Return the row for which a member's call must wait behind its earlier ones, or None.
+
+        A member of 0.14 ``resumes`` with True, and not with the row.
+        """
+        row = self.turned_away.get((member, reference))
+        if row is not None and resumes in (row, True):
+            del self.turned_away[member, reference]
+            return None
+        return row
+
     def leads_to(self, row: str, waiter: str) -> bool:
         """Return whether the reminder that holds ``row`` is that of ``waiter``, or waits for it."""
         left, seen = [row], set()
@@ -74,7 +87,7 @@ class Holds:
 
 
 class Line:
-    """A member's calls of one actor that wait to be sent again, by their numbers.
+    """A member's calls that wait for one held actor, by their numbers.
 
     Attributes:
         is_blocked: Whether the leader turns them away, so that only the first is sent until one has an outcome.

@@ -9,8 +9,10 @@ from orbit_net._actors.classes.header import NO_HEADER, Header
 from orbit_net._actors.client.reference import arguments_text
 from orbit_net._actors.client.typed_ref import TypedRef
 from orbit_net._actors.replicated.calls import Call
+from orbit_net._actors.replicated.executor import WOULD_REPEAT
 from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.replicated.step import GroupTurn
+from orbit_net._actors.replicated.turn import GroupTurn
+from orbit_net._actors.replicated.waiting_step import WaitingStep
 from orbit_net._actors.state.ids import id_of
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.observe.topics import observed
@@ -18,7 +20,7 @@ from orbit_net._base.validation import timeout_of
 from orbit_net._rpc.deadline import binding_deadline
 from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
-from orbit_net._transports.streams.chain import calling, cannot_wait
+from orbit_net._transports.streams.chain import calling
 from orbit_net._transports.streams.failure import exception_for
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.settings import LinkSettings
@@ -55,21 +57,33 @@ class OwnSender:
         turn = calling.get()
         if not isinstance(turn, GroupTurn):
             return self._submit(invocation, header, timeout, "")
-        if turn.step.may_wait:
+        if isinstance(turn.step, WaitingStep):
+            if turn.broken_rule:  # the handler of that error must change no other actor either
+                raise turn.refuse(turn.broken_rule)
             if turn.is_atomic:
-                raise InvocationFailed(
-                    "in a Raft group, a reminder's method that may wait cannot begin a transaction: mark that method "
-                    "as @transactional, or run the class on an OrbitNode"
-                )
-            return self._submit(invocation, header, timeout, "" if turn.over else RECORD + id_of(turn.reference))
+                return turn.step.begin_transaction(turn)
+            if turn.over:  # a task that the reminder has left running
+                return self._submit(invocation, header, timeout, "")
+            return self._submit_for_reminder(turn, turn.step, invocation, header, timeout)
         if not turn.step.is_of(self._engine):
-            raise cannot_wait(invocation.reference)
+            turn.check_may_send(invocation.reference)
         if header.key:
-            raise InvocationFailed(
+            raise turn.refuse(
                 "in a Raft group, a nested call takes no idempotency_key: give the outer call one, which covers its "
                 "whole transaction, or run the class on an OrbitNode"
             )
         return turn.step.call(turn, invocation, header.tags)
+
+    async def _submit_for_reminder(
+        self, turn: GroupTurn, step: WaitingStep, invocation: Invocation, header: Header, timeout: Timeout
+    ) -> str:
+        try:
+            return await self._submit(invocation, header, timeout, RECORD + id_of(turn.reference))
+        except InvocationFailed as error:
+            if error.platform != WOULD_REPEAT:
+                raise
+            step.would_repeat = True
+            raise turn.refuse(error.reason) from None
 
     async def _submit(self, invocation: Invocation, header: Header, timeout: Timeout, waiter: str) -> str:
         self._check_open()

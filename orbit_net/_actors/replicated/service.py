@@ -91,8 +91,10 @@ class ActorService(CallbackService):
             return Failure("the caller's deadline expired before the method started")
         patience = _PATIENCE * self._raft.config.election_timeout[1] if header.slot else inf
         deadline = now + _TIMEOUT if received.until == inf else received.until
+        call = Call(invocation, header, deadline, patience)
+        call.while_held = received.session.parking
         try:
-            result = await self._calls.run(Call(invocation, header, deadline, patience))
+            result = await self._calls.run(call)
         except Overloaded as error:
             return Failure(str(error))
         except OutcomeUnknown as error:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import logging
-from contextlib import contextmanager
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias
 
 import anyio
 
@@ -17,18 +16,21 @@ from orbit_net._actors.classes.header import NO_HEADER, Header
 from orbit_net._actors.classes.results import result_text
 from orbit_net._actors.classes.turn import Turn, tagged
 from orbit_net._actors.replicated.documents import NewerSchema
+from orbit_net._actors.replicated.driving import in_context
 from orbit_net._actors.replicated.rows import RECORD
+from orbit_net._actors.replicated.turn import GroupTurn
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import MAX_STATE
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._transports.streams.chain import CurrentInvocation, calling, comes_back
+from orbit_net._transports.streams.chain import calling, comes_back, detach_decimal_context
 from orbit_net._transports.streams.failure import exception_for, failure_of, is_declared, refusal
 from orbit_net._transports.streams.reply_to import ABORTED
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from orbit_net.model import InvocationFailure
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
+    from contextvars import Context
     from uuid import UUID
 
     from orbit_net._actors.classes.actor_class import ActorClass
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.records.reminders import Reminder
     from orbit_net._actors.classes.schema.guard import SchemaGuard
     from orbit_net._actors.replicated.documents import Documents
+    from orbit_net._actors.replicated.due import DueReminder
     from orbit_net._actors.replicated.holds import Holds
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.replication import Read
@@ -58,6 +61,9 @@ class Engine(Protocol):
     clock: Callable[[], float]
     """Returns the seconds since the epoch."""
 
+    def new_context(self) -> Context:
+        """Return the context variables for one turn: a copy of those with which the node was opened."""
+
     def proxy(
         self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
     ) -> Any:
@@ -77,93 +83,59 @@ class _Instance:
 
     __slots__ = ("clock", "definition", "proxy", "reference")
 
-    def __init__(self, engine: Engine, actor_class: ActorClass, reference: AddressableReference) -> None:
+    def __init__(
+        self, engine: Engine, clock: Callable[[], float], actor_class: ActorClass, reference: AddressableReference
+    ) -> None:
         self.reference = reference
         self.definition = actor_class.definition
-        self.clock = engine.clock
+        self.clock = clock
         self.proxy = engine.proxy
 
 
-class _Unfenced(CurrentInvocation):
-    __slots__ = ()
+class _Change(NamedTuple):
+    """The stored document of a changed actor, and its new one."""
 
-    @property
-    def fence(self) -> NoReturn:
-        """No number could order the attempts of a call, of which only one commits."""
-        raise InvocationFailed("an actor in a Raft group has no fencing token: run the class on an OrbitNode")
-
-
-class GroupTurn(Turn):
-    """The turn of one actor in ``step``."""
-
-    __slots__ = ("is_atomic", "step")
-
-    def __init__(self, owner: Any, document: Document, step: Step) -> None:
-        super().__init__(owner, document)
-        self.step = step
-        self.is_atomic = False
-        """Whether a transactional method is running."""
-
-    @property
-    def may_wait(self) -> bool:
-        """Whether it may send an invocation."""
-        return self.step.may_wait
-
-    def invocation(self) -> CurrentInvocation:
-        """Return what the running code may know about itself."""
-        return _Unfenced(self.reference, None)
-
-    @contextmanager
-    def atomically(self, name: str) -> Iterator[None]:
-        """Run a transactional method. If it fails after a change, the turn is ``aborted``."""
-        was_atomic, before = self.is_atomic, (self.changes(), self.step.changes)
-        self.is_atomic = True
-        try:
-            yield
-        except BaseException as error:
-            if (self.changes(), self.step.changes) != before:
-                self.abort(name, error)
-            raise
-        finally:
-            self.is_atomic = was_atomic
-
-    def set_timer(
-        self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None
-    ) -> NoReturn:
-        """Refuse a timer, which would need an instance that outlives its call."""
-        raise InvocationFailed(
-            "an actor in a Raft group has no timers: set a reminder, or run the class on an OrbitNode"
-        )
-
-    def cancel_timer(self, name: str) -> None:
-        """Do nothing, since there is no timer."""
-
-    def deactivate(self) -> None:
-        """Do nothing, since the instance ends with its call."""
+    before: Document
+    after: Document
+    actor_class: ActorClass
 
 
 class Step:
-    """Runs turns on top of the rows that ``read`` returns. Only the step of a held actor's reminder ``may_wait``.
+    """Runs turns on top of the rows that ``read`` returns. None of them may wait.
 
     Attributes:
+        clock: Returns the time of its turns.
+        logs_errors: Whether it logs a method's unexpected exception.
         changes: The number of turns that have changed a document.
         lack: Set if the outcome means nothing, because this leader cannot run the call.
         held: The row of a held actor that it has reached. The outcome then means nothing either.
     """
 
     __slots__ = (
-        "_documents", "_engine", "_failure", "_is_transaction", "_read", "_turns", "changes", "held", "lack", "may_wait"
-    )  # fmt: skip
+        "_documents",
+        "_engine",
+        "_failure",
+        "_is_transaction",
+        "_read",
+        "_turns",
+        "changes",
+        "clock",
+        "held",
+        "lack",
+        "logs_errors",
+    )
 
-    def __init__(self, engine: Engine, read: Read, *, may_wait: bool = False) -> None:
+    may_wait: ClassVar[bool] = False
+
+    def __init__(self, engine: Engine, read: Read) -> None:
         self._engine = engine
         self._read = read
         self._turns: list[GroupTurn] = []
         self._is_transaction = False
         self._failure = ""
-        self._documents: dict[str, tuple[Document, Document, ActorClass]] = {}
-        """The stored document of each changed actor, and its new one."""
-        self.may_wait = may_wait
+        self._documents: dict[str, _Change] = {}
+        self.clock = engine.clock
+        self.logs_errors = True
         self.changes = 0
         self.lack: Lack | None = None
         self.held: str | None = None
@@ -174,7 +146,9 @@ class Step:
 
     def change(self, row: str, before: Document, after: Document, actor_class: ActorClass) -> None:
         """Replace an actor's document, which :meth:`load` has returned as ``before``."""
-        self._documents[row] = self._documents[row][0] if row in self._documents else before, after, actor_class
+        if row in self._documents:  # the reminder index still matches the first one
+            before = self._documents[row].before
+        self._documents[row] = _Change(before, after, actor_class)
         self.changes += 1
 
     def writes(self) -> dict[str, str | None]:
@@ -196,20 +170,16 @@ class Step:
         """Return the result of a call that a turn makes. Raises as a call of another node's actor would."""
         reference = invocation.reference
         if caller.over:
-            raise ConfigurationError(
+            text = (
                 f"cannot call {reference}: the turn of {caller.reference} is over. In a Raft group, a method awaits "
                 "other actors one at a time, and starts no task"
             )
-        self._is_transaction = self._is_transaction or caller.is_atomic
+            _log.error("%s", text)  # no caller gets the error of a task
+            raise ConfigurationError(text)
         if not self._is_transaction:
-            raise InvocationFailed(
-                f"cannot call {reference} outside a transaction: in a Raft group, mark the calling method as "
-                "@transactional. Or run the class on an OrbitNode"
-            )
-        try:
-            result = await self.run(invocation, tags)
-        finally:
-            calling.set(caller)
+            _check_may_begin(caller, reference)
+            self._is_transaction = True
+        result = await in_context(self._engine.new_context(), self.run(invocation, tags))
         if isinstance(result, str):
             return result
         error = exception_for(invocation, result)
@@ -230,10 +200,10 @@ class Step:
         before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
         if isinstance(before, InvocationFailure):
             return before
+        turn = GroupTurn(_Instance(self._engine, self.clock, actor_class, reference), before, self)
+        turn.is_reentrant = is_reentrant
         arguments = partial(_arguments, actor_class, invocation, tags)
-        result, after = await self._turn(
-            actor_class, reference, before, name, arguments, _WITH_TAGS if tags else NO_HEADER
-        )
+        result, after = await self._turn(turn, actor_class, name, arguments, _WITH_TAGS if tags else NO_HEADER)
         if isinstance(result, str) and (after.state is not before.state or after.reminders != before.reminders):
             if is_reentrant:
                 return refusal(f"nothing was saved: {name} is @reentrant, so it must not change state or reminders")
@@ -241,16 +211,13 @@ class Step:
         return result
 
     async def fire(
-        self,
-        actor_class: ActorClass,
-        reference: AddressableReference,
-        stored: Document,
-        fired: Document,
-        reminder: Reminder,
+        self, actor_class: ActorClass, reference: AddressableReference, stored: Document, due: DueReminder
     ) -> InvocationFailure | None:
-        """Run a reminder on ``fired``, which is the ``stored`` document after its removal or with its next time."""
-        arguments = partial(_reminder_arguments, reminder)
-        result, after = await self._turn(actor_class, reference, fired, reminder.method, arguments, NO_HEADER)
+        """Run a reminder of the ``stored`` document. Its removal, or its next time, is saved with its changes."""
+        turn = GroupTurn(_Instance(self._engine, self.clock, actor_class, reference), due.fired(), self)
+        turn.reminder = due.name, due.reminder
+        arguments = partial(_reminder_arguments, due.reminder)
+        result, after = await self._turn(turn, actor_class, due.reminder.method, arguments, NO_HEADER)
         if not isinstance(result, str):
             return result
         self.change(RECORD + id_of(reference), stored, after, actor_class)
@@ -286,22 +253,28 @@ class Step:
 
     async def _turn(
         self,
+        turn: GroupTurn,
         actor_class: ActorClass,
-        reference: AddressableReference,
-        document: Document,
         name: str,
         arguments: Callable[[Turn], _Arguments],
         header: Header,
     ) -> tuple[str | InvocationFailure, Document]:
-        turn, has_returned = GroupTurn(_Instance(self._engine, actor_class, reference), document, self), False
+        """Run a method in the current context, which must be a new one. Return its outcome and the new document."""
+        reference = turn.reference
+        document = turn.document
+        has_returned = False
         calling.set(turn)
+        detach_decimal_context()
         self._turns.append(turn)
         try:
             placed, named = arguments(turn)
             actor = actor_class.make(reference)
             attach(actor, turn.owner)
+            made = tuple(vars(actor))
             value = await getattr(actor, name)(*placed, **named)
             has_returned = True
+            if len(vars(actor)) != len(made):
+                turn.check_attributes(actor, made)
             definition = actor_class.definition
             result = result_text(definition, definition.method(name), value, header, turn.unknown)
             document = turn.finish(None, may_save=name not in actor_class.reentrant)
@@ -310,7 +283,9 @@ class Step:
         except BaseException as error:  # also SystemExit, which would stop each leader in turn
             if self.may_wait and _is_cancellation(error):
                 raise
-            if not (is_declared(error) or turn.over or self.lack or self.held):
+            if turn.broken_rule:
+                return refusal(turn.broken_rule), document
+            if self.logs_errors and not (is_declared(error) or turn.over or self.lack or self.held):
                 cause = error.raised if isinstance(error, Mismatch) else None
                 _log.error("actor method %s.%s failed", reference, name, exc_info=cause or error)
             if has_returned and isinstance(error, Mismatch):
@@ -319,9 +294,24 @@ class Step:
         finally:
             self._turns.pop()
             turn.end()
+        if turn.broken_rule:
+            return refusal(turn.broken_rule), document
         if reason := turn.aborted or self._failure:
             return refusal(reason, ABORTED), document
         return result, document
+
+
+def _check_may_begin(caller: GroupTurn, callee: AddressableReference) -> None:
+    """Refuse the first call of another actor in a step, unless it begins a transaction."""
+    if caller.is_reentrant:
+        raise caller.refuse(
+            f"cannot call {callee}: in a Raft group that needs a transaction, which a @reentrant method cannot start"
+        )
+    if not caller.is_atomic:
+        raise caller.refuse(
+            f"cannot call {callee} outside a transaction: in a Raft group, mark the calling method as "
+            "@transactional. Or run the class on an OrbitNode"
+        )
 
 
 def _is_cancellation(error: BaseException) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+import anyio
+
 from orbit_net._base.aio.slices import Breaks, for_each
 from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.subscribers import Subscribers
@@ -30,6 +32,19 @@ class _Index:
     def set(self, row: str, *, is_stored: bool) -> None:
         if is_stored is not (row in self.rows):
             (self.rows.add if is_stored else self.rows.remove)(row)
+
+
+class _Change:
+    """A subscriber that waits for one change."""
+
+    def __init__(self) -> None:
+        self.happened = anyio.Event()
+
+    def touch(self, keys: Mapping[str, None]) -> None:
+        self.happened.set()
+
+    def invalidate(self) -> None:
+        self.happened.set()
 
 
 class TableView:
@@ -104,6 +119,17 @@ class TableView:
         finally:
             self._instants = [each for each in self._instants if each is not instant]
         return texts
+
+    async def wait_for_change(self, row: str, text: str | None, timeout: float) -> None:
+        """Wait until a row may differ from ``text``, for at most ``timeout`` seconds."""
+        change = _Change()
+        subscribed = self.subscribe(change, row, is_prefix=False)
+        try:
+            if self.table.get(row) == text:
+                with anyio.move_on_after(timeout):
+                    await change.happened.wait()
+        finally:
+            subscribed.discard(change)
 
     # --- for a watch -----------------------------------------------------------------------------
 

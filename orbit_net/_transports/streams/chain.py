@@ -20,9 +20,10 @@ Further rules:
 
 from __future__ import annotations
 
+import decimal
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
 
@@ -30,10 +31,10 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._transports.common.directory.incarnation import key_of_claim
 from orbit_net._transports.common.model.message import MAX_CALLERS
-from orbit_net.errors import ConfigurationError, InvocationFailed
+from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Coroutine, Iterable, Iterator
 
     from orbit_net._transports.common.directory.incarnation import ActorClaim
     from orbit_net.model import AddressableReference
@@ -75,10 +76,11 @@ class WaitChain:
         self.queued: float | None = None
         """The seconds for which its nested calls have waited behind other calls. None if it has made none."""
 
-    @property
-    def may_wait(self) -> bool:
-        """Whether it may send an invocation."""
-        return True
+    def check_may_send(self, reference: AddressableReference) -> None:
+        """Raise :class:`InvocationFailed` if the turn must not wait for an invocation of that actor."""
+
+    def expect_start(self, call: Coroutine[Any, Any, Any], callee: AddressableReference, method: str) -> None:
+        """Record the coroutine of a proxy's call that the turn has created. A plain actor may leave it unstarted."""
 
     def end(self) -> None:
         """Mark the turn or hook as finished."""
@@ -125,16 +127,17 @@ def chain_of(waiting: WaitChain) -> tuple[AddressableReference, ...]:
     return tuple(chain)
 
 
-def cannot_wait(reference: AddressableReference) -> InvocationFailed:
-    """Return the error for a turn that must not wait, and would have left the call running."""
-    return InvocationFailed(
-        f"cannot call {reference} through a client or another node: in a Raft group, use self.actor()"
-    )
-
-
 def comes_back(reference: AddressableReference) -> str:
     """Return the error message for a re-entrant call to this actor."""
     return f"{reference} is itself waiting for this call; actors are not re-entrant"
+
+
+def detach_decimal_context() -> None:
+    """Give the current context a decimal context of its own.
+
+    A copied context shares that mutable object, so one actor's ``getcontext().prec = 2`` would round all others' sums.
+    """
+    decimal.setcontext(decimal.getcontext().copy())
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from orbit_net._base.aio.user_errors import leaves_of
 from orbit_net._transports.common.model.message import ClassifiedFailure
 from orbit_net._transports.streams.reply_to import (
     ABORTED,
+    BACKED_OFF,
     CONFLICT,
     DEADLOCK,
     PLATFORM,
@@ -24,7 +25,7 @@ from orbit_net._transports.streams.reply_to import (
     SAVE_IN_DOUBT,
     STALE,
 )
-from orbit_net.errors import InvocationFailed, OrbitError, SaveFailed, SaveInDoubt, TransactionAborted
+from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, SaveInDoubt, TransactionAborted
 from orbit_net.model import InvocationFailure
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ _MAX_REASON: Final = 8_192
 _MAX_CLASSES: Final = 512
 """Maximum characters of the class names in a response."""
 _DURABLE_ERRORS: Final[dict[str, Callable[[str], OrbitError]]] = {
+    BACKED_OFF: Overloaded,
     SAVE_FAILED: SaveFailed,
     STALE: SaveFailed,
     SAVE_IN_DOUBT: SaveInDoubt,

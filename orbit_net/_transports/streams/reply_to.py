@@ -21,6 +21,9 @@ TIMED_OUT: Final = "orbit_net: timed out"
 DEADLOCK: Final = "orbit_net: deadlock"
 """The platform of a failure that broke a deadlock. The caller gets a retryable ``InvocationFailed``."""
 
+BACKED_OFF: Final = "orbit_net: backed off"
+"""The platform of a call that was not run, because its method has just blocked the node. The runtime does not retry."""
+
 SAVE_FAILED: Final = "orbit_net: save failed"
 """The platform of a turn whose changes were certainly not saved."""
 

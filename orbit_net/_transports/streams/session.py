@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import contextmanager
 from dataclasses import replace
 from ipaddress import IPv6Address, ip_address, ip_network
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -38,7 +39,7 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from orbit_net._base.log.rate_limit import LogRateLimiter
     from orbit_net._transports.streams.memory_quota import Allowance, Budget
@@ -207,6 +208,8 @@ def host_of(peer: Peer) -> str:
 
 _QUIET: Final = 0.1
 """Seconds that a finishing stream waits for a further request. A drain sends GOAWAY after twice as long."""
+_MAX_PARKED: Final = 4_096
+"""Parked requests that do not count towards a stream's limit. The peer's memory quota covers all of them."""
 
 
 def _is_invocation(message: WireMessage | MessageProto) -> bool:
@@ -262,7 +265,10 @@ class Session:
         # A node's client gate admits a member without a token, under its node ID.
         is_member = authenticated is None and isinstance(caller_identity.get(), NodeId)
         self._call_variables = self._peer.forwarded if is_member else capture()
+        self._running_limit = limit
         self._limit = limit
+        """That limit, plus the parked requests."""
+        self._parked = 0
         self._max_message = max_message
         self._surely_fits = max_message // WIDEST
         """Characters that cannot exceed ``max_message`` bytes of UTF-8."""
@@ -497,6 +503,21 @@ class Session:
     def end_overdue(self, received: Received) -> None:
         """Release a request whose method has ended after its timeout error."""
         self.answer(received, None, None)
+
+    @contextmanager
+    def parking(self) -> Iterator[None]:
+        """Park a request that waits for one actor, so that it does not keep the other requests from being read."""
+        self._count_parked(1)
+        try:
+            yield
+        finally:
+            self._count_parked(-1)
+
+    def _count_parked(self, change: int) -> None:
+        self._parked += change
+        self._limit = self._running_limit + min(self._parked, _MAX_PARKED)
+        if self._unanswered < self._limit:
+            self._room.set()
 
     def free(self, received: Received) -> None:
         """Release a request and its quota."""

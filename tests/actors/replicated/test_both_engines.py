@@ -1,14 +1,15 @@
 """The same classes give the same results and types of error in a Raft group and on a node with a store."""
 
+import inspect
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal
+from decimal import Decimal, getcontext, localcontext
 from typing import Any
 
 import anyio
 import pytest
 
-from orbit_net.actors import Actor, reentrant, stored_as, transactional
+from orbit_net.actors import Actor, current_invocation, reentrant, stored_as, transactional
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitError, TransactionAborted
 from orbit_net.model import Int32Key
 from orbit_net.proto.orbit.shared import NodeIdProto
@@ -64,6 +65,52 @@ class Probe(Actor[Box]):
         if keys:
             await self.actor(Probe, keys[0]).circle(*keys[1:])
 
+    @transactional
+    async def forget(self) -> None:
+        self.state.runs += 1
+        self.actor(Wallet, "ann").deposit(FIVE)
+
+    async def forget_within(self) -> None:
+        await self.forget()
+
+    @transactional
+    async def forget_in_callee(self) -> None:
+        self.state.runs += 1
+        await self.actor(Probe, "b").forget_plainly()
+
+    async def forget_plainly(self) -> None:
+        self.actor(Wallet, "ann").deposit(FIVE)
+
+    @transactional
+    async def drop(self) -> bool:
+        self.state.runs += 1
+        deposit = self.actor(Wallet, "ann").deposit
+        deposit(FIVE).close()
+        return inspect.iscoroutinefunction(deposit)
+
+    @reentrant
+    async def sneak_a_transaction(self) -> None:
+        await self._give()
+
+    @transactional
+    async def _give(self) -> None:
+        await self.actor(Wallet, "ann").deposit(FIVE)
+
+    @transactional
+    async def divide_roughly(self) -> list[str]:
+        getcontext().prec = 2
+        return [await self.actor(Probe, "b").divide(), await self.divide()]
+
+    async def divide(self) -> str:
+        return str(Decimal(1) / 8)
+
+    async def describe(self) -> bool:
+        return "Probe/a" in repr(current_invocation()) and self.reminder is None
+
+    async def keep_own_reminder(self) -> str:
+        self.reminder = "mine"
+        return self.reminder
+
     async def plan(self, method: str, every: float | None = None) -> None:
         self.set_reminder("plan", getattr(self, method), after=60, every=every)
 
@@ -74,7 +121,8 @@ class Probe(Actor[Box]):
         self.state.runs += 1
 
     async def _call(self) -> None:
-        self.state.value = str(await self.actor(Wallet, "ann").deposit(FIVE))
+        wallet = self.actor(Wallet, "ann", idempotency_key=f"{self.key} {self.reminder.due}")
+        self.state.value = str(await wallet.deposit(FIVE))
 
     @transactional
     async def _withdraw(self) -> None:
@@ -119,19 +167,36 @@ CALLS = {
     "a failed nested call that is caught": ("swallow", [], TransactionAborted, Box()),
     "a chain": ("circle", ["b", "c"], None, Box(runs=1)),
     "a call that comes back": ("circle", ["b", "a"], InvocationFailed, Box()),
+    "a missing await": ("forget", [], InvocationFailed, Box()),
+    "a missing await in an own transactional method": ("forget_within", [], InvocationFailed, Box()),
+    "a missing await in a callee": ("forget_in_callee", [], InvocationFailed, Box()),
+    "a call that is closed": ("drop", [], True, Box(runs=1)),
+    "a re-entrant method that starts a transaction": ("sneak_a_transaction", [], InvocationFailed, Box()),
+    "a decimal context": ("divide_roughly", [], ["0.125", "0.12"], Box()),
+    "the context of a call": ("describe", [], True, Box()),
+    "an own attribute named reminder": ("keep_own_reminder", [], "mine", Box()),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("method", "arguments", "outcome", "state"), CALLS.values(), ids=CALLS)
 async def test_call_has_the_same_outcome_and_leaves_the_same_state(start, method, arguments, outcome, state):
-    probe = (await start()).actor(Probe, "a")
+    precision = getcontext().prec
+    cluster = await start()
+    probe = cluster.actor(Probe, "a")
     try:
         found = await getattr(probe, method)(*arguments)
     except OrbitError as error:
         found, text = type(error), str(error)
         assert "s3cret" not in text
     assert (found, await probe.read()) == (outcome, state)
+    assert (await cluster.actor(Wallet, "ann").read(), getcontext().prec) == (Purse(), precision)
+
+
+async def test_actor_has_the_decimal_precision_with_which_its_node_was_started(start):
+    with localcontext(prec=2):
+        cluster = await start()
+    assert await cluster.actor(Probe, "a").divide() == "0.12"
 
 
 @pytest.mark.slow

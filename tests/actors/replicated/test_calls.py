@@ -3,6 +3,7 @@
 import sys
 from contextvars import ContextVar
 from decimal import Decimal
+from functools import cached_property
 
 import anyio
 import pytest
@@ -46,6 +47,20 @@ class Rogue(Actor[Purse]):
     async def fence(self) -> int:
         return current_invocation().fence
 
+    async def catch(self, method: str) -> None:
+        try:
+            await getattr(self, method)()
+        except InvocationFailed:
+            self.state.notes.append("declined")
+
+    async def forget(self) -> None:
+        self.state.balance += 1
+        self.actor(Wallet, "late").deposit(ONE)
+
+    async def misplace(self) -> Decimal:
+        self.balance = self.state.balance + 1
+        return self.balance
+
     async def exit(self) -> None:
         sys.exit(3)
 
@@ -58,6 +73,11 @@ class Rogue(Actor[Purse]):
         USER.set("a method")
         return name
 
+    @transactional
+    async def users(self) -> list[str]:
+        USER.set("the caller")
+        return [await self.actor(Rogue, "b").user(), USER.get()]
+
 
 REFUSALS = {
     "sleep": "sleep has waited, and changed nothing.*OrbitNode",
@@ -67,6 +87,8 @@ REFUSALS = {
     "call_with_key": "takes no idempotency_key",
     "time": "has no timers.*OrbitNode",
     "fence": "has no fencing token",
+    "forget": "the call of Wallet/late.deposit was never awaited",
+    "misplace": "self.balance is an attribute.*Assign to self.state.balance",
     "exit": "failed with SystemExit",
     "boast": "nothing was saved: its log entry needs",
     "_private": "there is no method '_private'",
@@ -86,6 +108,48 @@ async def test_refused_call_changes_nothing_and_fails_no_call_beside_it(actor_cl
     await anyio.sleep(10)
     assert await states_of(group) == {"ann": Purse(Decimal(3))}
     assert await states_of(group, Rogue) == {}
+
+
+@pytest.mark.parametrize("method", ["call_plainly", "call_with_key", "time", "fence"])
+async def test_rule_of_the_group_fails_a_method_that_catches_its_error(actor_cluster, method):
+    group = await actor_cluster(Wallet, Rogue, group=True)
+    with pytest.raises(InvocationFailed, match=REFUSALS[method]):
+        await group.actor(Rogue, "a").catch(method)
+    assert await states_of(group, Rogue) == {}
+
+
+class Tidy(Actor[Purse]):
+    def __init__(self) -> None:
+        self.notes = None
+
+    @cached_property
+    def balance(self) -> str:
+        return "a property"
+
+    async def use(self) -> str:
+        self.notes = "the constructor's"
+        self.other = 1
+        return self.balance
+
+
+class Mirror(Actor[Purse]):
+    async def use(self) -> str:
+        self.state.balance += 1
+        self.balance = self.state.balance
+        return str(self.balance)
+
+
+@pytest.mark.parametrize(("actor_class", "result"), [(Tidy, "a property"), (Mirror, "1")])
+async def test_attribute_with_the_name_of_a_field_is_allowed_if_no_value_is_lost(actor_cluster, actor_class, result):
+    assert await (await actor_cluster(actor_class, group=True)).actor(actor_class, "a").use() == result
+
+
+async def test_call_of_a_task_after_its_turn_is_refused_and_logged(actor_cluster, caplog):
+    group = await actor_cluster(Wallet, Rogue, group=True)
+    with pytest.raises(InvocationFailed):
+        await group.actor(Rogue, "a").resist()
+    await anyio.sleep(2)
+    assert "cannot call Wallet/late: the turn of Rogue/a is over" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -110,6 +174,7 @@ async def test_method_sees_no_variable_of_its_caller_or_of_an_earlier_call(actor
     rogue = (await actor_cluster(Rogue, group=True)).actor(Rogue, "a")
     USER.set("ann")
     assert [await rogue.user(), await rogue.user()] == ["nobody", "nobody"]
+    assert await rogue.users() == ["nobody", "the caller"]
 
 
 class Stateless(Actor):

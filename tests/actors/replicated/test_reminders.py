@@ -6,7 +6,6 @@ from decimal import Decimal
 import anyio
 import pytest
 
-from orbit_net.actors import transactional
 from orbit_net.errors import InvocationFailed, Overloaded
 from support.group_actors import Purse, Wallet, states_of
 
@@ -78,16 +77,9 @@ class Friend(Wallet):
     async def _greet(self, other: str) -> None:
         await anyio.sleep(1)
         try:
-            await self.actor(Friend, other).note(f"from {self.key}")
+            await self.actor(Friend, other, idempotency_key="greeting").note(f"from {self.key}")
         except InvocationFailed as error:
             self.state.notes.append(f"retryable: {error.retryable}")
-
-    async def _give(self, other: str) -> None:
-        await self._give_atomically(other)
-
-    @transactional
-    async def _give_atomically(self, other: str) -> None:
-        await self.actor(Friend, other).note("gift")
 
 
 async def test_reminders_that_wait_for_each_other_fail_one_call_as_retryable(actor_cluster):
@@ -99,12 +91,35 @@ async def test_reminders_that_wait_for_each_other_fail_one_call_as_retryable(act
     assert notes in ([["retryable: True", "from ann"]], [["retryable: True", "from bob"]])
 
 
-async def test_reminder_that_may_wait_begins_no_transaction(actor_cluster, caplog):
-    group = await actor_cluster(Friend, group=True)
-    await group.actor(Friend, "ann").plan("_give", "bob")
-    await anyio.sleep(1.5)
-    assert await group.actor(Friend, "bob").read() == Purse()
-    assert "mark that method as @transactional" in caplog.text
+async def test_call_that_needs_a_held_actor_delays_no_other_call_of_its_own_actor(actor_cluster):
+    group = await actor_cluster(Wallet, group=True)
+    bob = group.actor(Wallet, "bob")
+    await group.actor(Wallet, "ann").note_later("mail", 0, 10)
+    await anyio.sleep(1)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(3):
+            tasks.start_soon(bob.pay, "ann", Decimal(1))
+        await anyio.sleep(1)
+        started = anyio.current_time()
+        assert await bob.deposit(Decimal(5)) == 5
+        assert anyio.current_time() == started
+    assert await states_of(group) == {"ann": Purse(Decimal(3), ["mail"]), "bob": Purse(Decimal(2))}
+
+
+@pytest.mark.parametrize("key", ["ann", "bob"], ids=["of the held actor", "that need it"])
+async def test_waiting_calls_cost_an_entry_a_second_and_run_when_the_reminder_ends(actor_cluster, key):
+    group = await actor_cluster(Wallet, group=True)
+    await group.actor(Wallet, "ann").note_later("mail", 0, 20.5)
+    started = anyio.current_time()
+    await anyio.sleep(1)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(20):
+            tasks.start_soon(group.actor(Wallet, key).pay, "ann" if key == "bob" else "bob", Decimal(0))
+        await anyio.sleep(1)
+        entries = group._node.status().last_index
+        await anyio.sleep(10)
+        assert group._node.status().last_index - entries <= 11
+    assert 20.5 <= anyio.current_time() - started < 20.7
 
 
 @pytest.mark.slow

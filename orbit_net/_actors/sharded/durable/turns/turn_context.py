@@ -86,6 +86,11 @@ class TurnContext(CallingTurn):
         """Whether it has begun or joined a transaction."""
         return self.transaction is not None
 
+    @property
+    def must_await_calls(self) -> bool:
+        """Whether a call that is created now belongs to a transaction. Any other may be left to a task."""
+        return self._atomic > 0 or self.transaction is not None
+
     def transaction_of_call(self) -> Transaction | None:
         """Return the transaction that a call of another actor joins, if any. Raises :class:`ConfigurationError`."""
         if self.transaction is None and self._atomic:
