@@ -5,6 +5,6 @@ Start with :class:`orbit_net.client.Channel` and :class:`orbit_net.server.Server
 
 from orbit_net._base.log.filter import filter_logs
 
-__version__ = "0.14.0"
+__version__ = "0.15.0"
 
 filter_logs()

@@ -33,7 +33,7 @@ STATES = {
     AddressableReference.of("Show", "opera"): {"seats": {str(number): "sold" for number in range(20)}},
 }
 CLOSED = AddressableReference.of("Show", "closed")
-CLOSED_STATES = {"798a1f5d": None, "e08bf051": {"closed": True}}
+CLOSED_STATES = {"798a1f5d": None, "e08bf051": {"closed": True}, "ed77c4e0": {"closed": True}}
 """The state of the closed show, by the commit that has written it."""
 
 

@@ -1,4 +1,4 @@
-"""The folders and the backup of a group with replicated participants, which 0.13.0 wrote, open whole.
+"""The folders and the backup of a group with replicated participants, which a release wrote, open whole.
 
 Three ``EmbeddedNode`` objects made the rounds "early", "middle" and "late", and were killed while one held the lock.
 A snapshot follows the first round, and ``group.backup`` the second. ``manifest.json`` has the time of writing, the
@@ -7,7 +7,6 @@ put a value and incremented "rounds". The second has also removed a state and a 
 """
 
 import json
-import time
 from contextlib import AsyncExitStack
 
 import anyio
@@ -19,7 +18,7 @@ from orbit_net.model import AddressableReference
 from orbit_net.node import EmbeddedNode
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue, UserCommand
 from orbit_net.transactions import REMOVE
-from support.stored_data import unpack
+from support.stored_data import unpack, wall_clock_at
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow]
@@ -120,24 +119,26 @@ async def check_group(folder, results, tokens):
             await check_values(nodes[0], results)
 
 
-def test_folders_and_backup_keep_their_states_keys_and_tokens_and_accept_writes(tmp_path, monkeypatch):
-    """One test runs the folders, the backup and both event loops in turn, because the ports are fixed."""
-    manifest = json.loads((unpack("e08bf051-group", tmp_path) / "manifest.json").read_text("utf-8"))
-    seconds, nanoseconds = time.time, time.time_ns
+def check_data_set(root, commit):
+    manifest = json.loads((unpack(f"{commit}-group", root) / "manifest.json").read_text("utf-8"))
 
     def check(folder, results, *, days_later, backend):
-        shift = manifest["written"] + days_later * DAY - seconds()
-        monkeypatch.setattr(time, "time", lambda: seconds() + shift)
-        monkeypatch.setattr(time, "time_ns", lambda: nanoseconds() + int(shift * 1e9))
-        anyio.run(check_group, folder, results, manifest["tokens"], backend=backend)
+        with wall_clock_at(manifest["written"] + days_later * DAY):
+            anyio.run(check_group, folder, results, manifest["tokens"], backend=backend)
 
     # A token is at least the time. With the clock set back, only the stored count can raise it.
     results = dict(manifest["results"])
-    check(tmp_path, results, days_later=-1, backend="asyncio")
-    check(tmp_path, results, days_later=2, backend="trio")
+    check(root, results, days_later=-1, backend="asyncio")
+    check(root, results, days_later=2, backend="trio")
 
-    restored = tmp_path / "restored"
+    restored = root / "restored"
     for name in PEERS:
-        backup = str(tmp_path / "group.backup")
+        backup = str(root / "group.backup")
         assert main(["snapshot", "restore", backup, "--name", name, "--data", str(restored / name)]) == 0
     check(restored, {name: manifest["results"][name] for name in ROUNDS[:2]}, days_later=3, backend="asyncio")
+
+
+def test_folders_and_backup_keep_their_states_keys_and_tokens_and_accept_writes(tmp_path):
+    """One test runs all data sets and both event loops in turn, because the ports are fixed."""
+    for commit in ("e08bf051", "ed77c4e0"):
+        check_data_set(tmp_path / commit, commit)

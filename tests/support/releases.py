@@ -25,6 +25,7 @@ COMMITS = {
     "0.11.0": "4c4f3d42",
     "0.12.0": "798a1f5d",
     "0.13.0": "e08bf051",
+    "0.14.0": "ed77c4e0",
 }
 """The commit of each release since 0.2.0, the oldest first."""
 ALL_COMMITS = ["18dab76", "3c412de", *COMMITS.values()]

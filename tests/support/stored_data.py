@@ -1,8 +1,11 @@
 """The data sets in tests/releases/data, which released versions wrote, and helpers to compare what stores hold."""
 
 import tarfile
-from contextlib import closing
+import time
+from contextlib import closing, contextmanager
 from pathlib import Path
+
+import pytest
 
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net.raft import DurableStorage
@@ -34,6 +37,17 @@ def unpack(name, folder):
             else:
                 (folder / member.name).write_bytes(archive.extractfile(member).read())
     return folder
+
+
+@contextmanager
+def wall_clock_at(moment):
+    """Let the wall clock run on from a Unix time, so that stored keys and reminders have the same age on any day."""
+    seconds, nanoseconds = time.time, time.time_ns
+    shift = moment - seconds()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "time", lambda: seconds() + shift)
+        patch.setattr(time, "time_ns", lambda: nanoseconds() + int(shift * 1e9))
+        yield
 
 
 def contents(folder):
