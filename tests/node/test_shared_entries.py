@@ -6,9 +6,10 @@ from functools import partial
 import anyio
 import pytest
 
+from orbit_net._transports.raft import convert
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.system_client import SystemClient
-from orbit_net.errors import OrbitError, ProposalDropped, TransactionAborted, TransactionRefused
+from orbit_net.errors import NotLeader, OrbitError, ProposalDropped, TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference
 from orbit_net.node import EmbeddedNode
 from support.replicated_nodes import ANN, BOB, bank, transfer
@@ -108,11 +109,25 @@ async def test_requests_keep_their_order_if_the_leader_takes_only_some(tmp_path,
         assert state["numbers"] == sent
 
 
-async def test_keyed_requests_share_no_entry_beside_a_member_that_stores_one_receipt_for_each(tmp_path):
+def respond_with(monkeypatch, *, sharing):
+    """Let leaders send this value of ``sharing``, as another release does."""
+    encode = convert._forward_response_to_proto
+    monkeypatch.setattr(convert, "_forward_response_to_proto", lambda each: replace(encode(each), sharing=sharing))
+
+
+async def test_follower_names_the_release_of_a_leader_that_knows_no_shared_entries(tmp_path, monkeypatch):
+    async with bank(tmp_path) as nodes:
+        former = nodes.nodes[await nodes.leader()].raft
+        respond_with(monkeypatch, sharing=0)
+        await former.transfer_leadership()
+        with pytest.raises(NotLeader, match=r"runs orbit_net 0\.13 or older"):
+            await former.read_index()
+
+
+async def test_keyed_requests_share_no_entry_while_a_leader_of_0_14_rejects_that(tmp_path, monkeypatch):
+    respond_with(monkeypatch, sharing=1)
     async with bank(tmp_path) as nodes:
         name = await warm(nodes, "follower")
-        support = node_of(nodes.nodes[await nodes.leader()].raft).support
-        support.report(f"default:{name}", {"orbit-raft-system-format": "1"})
         before = nodes.last_index()
         await together([partial(nodes[name].transact, transfer(1), idempotency_key=str(key)) for key in range(10)])
         assert nodes.last_index() - before == 10

@@ -3,7 +3,6 @@
 This module is also their program, and the releases since 0.12.0 can run it. Commands and responses are lines of JSON.
 """
 
-import inspect
 import json
 import os
 import shutil
@@ -170,10 +169,7 @@ class Commands:
             await transaction.add_operation(_actor(name), "change", amount)
             return balance
 
-        transact = self._node.transactions.coordinator.transact
-        if "request" in inspect.signature(transact).parameters:  # 0.13.0 has no such argument
-            options["request"] = [name, amount]
-        return await transact(work, **options)
+        return await self._node.transactions.coordinator.transact(work, request=[name, amount], **options)
 
     async def increment(self, key, by=1, **options):
         return await ReplicatedKeyValue(self._node.raft).increment(key, by, **options)
@@ -237,12 +233,8 @@ async def serve(
 
         participants["Row"] = PostgresParticipant(database, change)
     options = {}
-    if snapshot_threshold is not None and hasattr(EmbeddedNode, "DEFAULT_RAFT"):
+    if snapshot_threshold is not None:
         options["raft"] = replace(EmbeddedNode.DEFAULT_RAFT, snapshot_threshold=snapshot_threshold)
-    elif snapshot_threshold is not None:  # this runs in the last release too
-        from orbit_net._node import group as member
-
-        member.CONFIG = replace(member.CONFIG, snapshot_threshold=snapshot_threshold)
     store = KeyValueStore() if has_store else None
     node = EmbeddedNode(name, peers, data=name, participants=participants, hosts=hosts, state_machine=store, **options)
     async with node, anyio.create_task_group() as tasks:

@@ -19,7 +19,7 @@ DEFAULT_TTL: Final = 86_400_000.5
 """Milliseconds for which a Raft group retains a key by default: 24 hours, as a durable actor does.
 
 Any other time is a whole number. So the half marks the expiry of a key that may be evicted at the group's limit. It is
-part of the stored format, and members of 0.13.0 carry it through their entries and snapshots.
+part of the stored format.
 """
 MIN_DEFAULT_TTL: Final = 600_000
 """Milliseconds for which such a key holds even at that limit: longer than the retries of a client."""

@@ -31,7 +31,7 @@ from orbit_net._transports.raft.storage.encoding import (
     encode_entries,
     membership_field,
 )
-from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK, Sharing
+from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import (
@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 
 
 _NO_OP: Final = '"HeartBeat"'
+_SHARES_ALL: Final = 2
+"""Without this in a response, a follower of 0.14.0 sends each request alone."""
 ANY_TERM: Final = 2**63
 """The term of a hint that names none: every entry up to its index may match."""
 
@@ -323,7 +325,7 @@ def _forward_response_to_proto(response: ForwardResponse) -> ForwardResponseProt
         errors={position: error for position, (_, error) in enumerate(response.outcomes) if error},
         refusal=response.refusal,
         taken=response.taken,
-        sharing=response.sharing.value,
+        sharing=_SHARES_ALL,
     )
 
 
@@ -333,8 +335,11 @@ def forward_response_from_proto(message: PeerMessageProto) -> ForwardResponse:
     if response is None:
         raise DecodeError("expected the response to a forwarded Raft request")
     outcomes = [(index, response.errors.get(position, "")) for position, index in enumerate(response.indexes)]
-    sharing = Sharing(min(response.sharing, Sharing.ALL))
-    return ForwardResponse(response.session, response.number, outcomes, response.refusal, response.taken, sharing)
+    refusal = response.refusal
+    if not (outcomes or refusal or response.sharing):  # a handshake, whose leader could not evaluate a shared request
+        refusal = "the leader runs orbit_net 0.13 or older: upgrade it to 0.14 first"
+    shares_keys = response.sharing >= _SHARES_ALL
+    return ForwardResponse(response.session, response.number, outcomes, refusal, response.taken, shares_keys)
 
 
 def outcome_query_to_proto(query: OutcomeQuery) -> PeerMessageProto:

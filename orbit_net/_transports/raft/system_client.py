@@ -115,7 +115,8 @@ class SystemClient:
         return await self._node.submit(part, timeout, send_by, resends)
 
     async def join_queue(self, lock: str, timeout: float) -> None:
-        """Add this node to the queue of a lock. Raises like a proposal, and so under a leader of 0.13.0."""
+        """Add this node to the queue of a lock. Raises like a proposal."""
+        await self._enable(anyio.current_time() + timeout)
         await self._node.propose_encoded(encode(new_id(), "queue", None, (lock, str(self._node.node_id))), timeout)
 
     async def next_token(self, lock: str, dequeued: Sequence[str], timeout: float) -> int:

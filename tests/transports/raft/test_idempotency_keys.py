@@ -8,6 +8,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.system.receipts import Receipts
+from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped, RaftError
 from orbit_net.raft import KeyValueStore, NodeLeave, ReplicatedKeyValue, UserCommand
 from orbit_net.status import Status
@@ -135,21 +136,28 @@ async def test_group_that_uses_no_key_has_only_the_bytes_of_its_state_machine_in
         assert b"".join(pieces) == b'["x"]'
 
 
-@pytest.mark.parametrize(("metadata", "text"), [(None, "has not reported"), ({}, "runs an older release")])
-async def test_first_key_is_refused_until_every_member_has_reported_that_it_knows_keys(metadata, text):
+REPORT_OF_0_13 = {"orbit-raft-system-format": "1"}
+
+
+@pytest.mark.parametrize(
+    ("metadata", "text"),
+    [(None, "has not reported"), ({}, "runs an older release"), (REPORT_OF_0_13, "runs an older release")],
+)
+async def test_first_key_is_refused_until_every_member_has_reported_that_it_knows_keys(metadata, text, caplog):
     async with forwarding() as cluster:
         await start(cluster)
         leader, [new, old] = await cluster.leader(), cluster.followers()
         support = node_of(leader).support
         support.is_reported = True
-        support.report(str(new), {"orbit-raft-system-format": "1"})
+        support.report(str(new), own_report())
         if metadata is not None:
             support.report(str(old), metadata)
         before = leader.status().last_index
         with pytest.raises(ProposalDropped, match=f"{old} {text}"):
             await cluster.nodes[new].propose(UserCommand("x"), idempotency_key="one")
         assert leader.status().last_index == before
-        support.report(str(old), {"orbit-raft-system-format": "1"})
+        assert (f"{old} runs orbit_net 0.13" in caplog.text) == (metadata is REPORT_OF_0_13)
+        support.report(str(old), own_report())
         await cluster.nodes[new].propose(UserCommand("x"), idempotency_key="one")
 
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field, replace
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.classes.schema.rules import RULES, Finding, Verdict, check_form, compare, state_changes
@@ -43,7 +42,6 @@ _MIGRATED: Final = "migrated"
 """Among the accepted keys of an entry that stays only for removed fields or reminders."""
 _WHOLE: Final = "state"
 """Among a step's ``converts``, marks that its suspects count. Up to 0.12.0, a step without it could have some too."""
-_NOT_PROBED: Final[Mapping[str, Any]] = MappingProxyType({"sample": None, "converts": []})
 
 
 class UpgradeStep(NamedTuple):
@@ -51,18 +49,13 @@ class UpgradeStep(NamedTuple):
 
     Attributes:
         suspects: The paths of the fields that a deployment has replaced, and that must not be left behind.
-        probed: The other stored fields, which are kept for nodes up to 0.12.0 that share the store.
     """
 
     suspects: tuple[str, ...] = ()
-    probed: Mapping[str, Any] = _NOT_PROBED
 
     def to_json(self) -> dict[str, Any]:
         """Return the stored form."""
-        stored = {**self.probed, "suspects": self.suspects}
-        if self.suspects:
-            stored["converts"] = sorted({*stored["converts"], _WHOLE})
-        return stored
+        return {"converts": [_WHOLE] if self.suspects else [], "suspects": self.suspects}
 
 
 class Entry(NamedTuple):
@@ -254,9 +247,6 @@ class History:
         """Return a history that fits a record, and the number of schemas that it has lost although they matter."""
         history = self if _fits(self) else self.without_redundant()
         lost = 0
-        if len(history.encode()) > MAX_BYTES:
-            steps = {version: UpgradeStep(one.suspects) for version, one in self.steps.items()}
-            history = replace(history, steps=steps)
         while history.entries and not _fits(history):
             history = replace(history, entries=history.entries[1:])
             lost += 1
@@ -350,10 +340,8 @@ def read_steps(stored: Mapping[str, Any]) -> dict[int, UpgradeStep]:
     """Return the steps of a parsed history."""
     steps = {}
     for version, one in stored.get("steps", {}).items():
-        probed = {name: value for name, value in one.items() if name != "suspects"}
-        probed["converts"] = [*map(str, one["converts"])]
-        suspects = one["suspects"] if _WHOLE in probed["converts"] else ()
-        steps[int(version)] = UpgradeStep(tuple(map(str, suspects)), probed)
+        suspects = one["suspects"] if _WHOLE in one["converts"] else ()
+        steps[int(version)] = UpgradeStep(tuple(map(str, suspects)))
     return steps
 
 

@@ -49,7 +49,7 @@ async def _ask(name: str, address: str, connection: ConnectionOptions) -> tuple[
             raise
         raise CommandError(str(error)) from error
     if response is None or response.embedded is None:
-        raise CommandError(f"{address} is no EmbeddedNode of release 0.13.0 or later")
+        raise CommandError(f"{address} is no EmbeddedNode")
     if response.embedded.node != name:
         raise CommandError(f"{address} is the node {_key(response.embedded.node)}")
     return response, response.embedded

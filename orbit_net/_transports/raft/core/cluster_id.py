@@ -68,7 +68,7 @@ class ClusterId:
         # The log may have a drawn ID only from a snapshot, and the other voters not at all.
         if not (log.last_index and number) or self.is_drawn:
             return self.sign(log.membership)
-        # A leader of 0.13.0 draws nothing. After its entries the ID stays, since transactions may have recorded it.
+        # A stored log of 0.13.0 may have entries without a drawn ID. It keeps its ID, which transactions may have.
         if restored_id.is_provisional(number) and log.last_index == log.snapshot.index:
             return with_id(log.membership, restored_id.drawn_id(number, self._random))
         return None

@@ -43,7 +43,7 @@ from orbit_net._transports.raft.applying.unknown_outcome import after_sending
 from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest
 from orbit_net._transports.raft.forwarding.shared_call import SharedCall, joined, unjoined
-from orbit_net._transports.raft.system.entries import ENVELOPE, MARK, Sharing, identity_of
+from orbit_net._transports.raft.system.entries import ENVELOPE, MARK, identity_of
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class ForwardingCore:
         self._confirmed_reads: dict[PendingRequest, int] = {}
         self._handshake: _Batch | None = None
         self._accepted_term = 0  # the term whose leader has accepted the handshake
-        self._sharing = 0, Sharing.NONE  # a term, and what its leader has accepted
+        self._shares_keys = True
         self._membership_index = 0
         self._paused_until = 0, -inf
         """A term and a time: a pause ends with its leader, so that a transfer delays nothing further."""
@@ -257,8 +257,7 @@ class ForwardingCore:
         for call, _ in queued:
             del self._queued[call]
         request = self._new_request()
-        term, sharing = self._sharing
-        requests = joined(queued, sharing if term == request.term else Sharing.NONE)
+        requests = joined(queued, shares_keys=self._shares_keys)
         request.commands = [(command, call.context) for call, command in requests]
         calls = {call: position for position, (call, _) in enumerate(requests)}
         log = self._raft.log
@@ -295,7 +294,7 @@ class ForwardingCore:
             return
         self._accepted_term, self._failure = request.term, ""
         if not request.is_read:
-            self._sharing = request.term, response.sharing
+            self._shares_keys = response.shares_keys
         rejected = []
         last_index = max(response.outcomes)[0] if response.taken else None
         for call, position in batch.calls.items():

@@ -70,8 +70,7 @@ class ForwardIntake:
             reply(self._response(request))
 
     def _response(self, request: ForwardRequest) -> ForwardResponse:
-        sharing = self._driver.evaluator.sharing(self._driver.core)
-        return ForwardResponse(request.session, request.number, refusal=self._refusal(request), sharing=sharing)
+        return ForwardResponse(request.session, request.number, refusal=self._refusal(request))
 
     def _refusal(self, request: ForwardRequest) -> str:
         core = self._driver.core

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from orbit_net._transports.raft.system.entries import Sharing
-
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -36,8 +34,8 @@ class ForwardResponse:
     ``outcomes`` has a log index and an error for each command, or one pair for a read. Index 0 is a rejection, which is
     temporary if the error is empty. ``refusal`` is the reason for rejecting the whole request.
 
-    ``taken`` is the number of parts in the last appended entry, if that has left others. ``sharing`` specifies the
-    parts that may share an entry in the next request.
+    ``taken`` is the number of parts in the last appended entry, if that has left others. ``shares_keys`` is false if
+    the leader rejects a shared request with idempotency keys, as 0.14.0 does until every member has connected to it.
     """
 
     session: int = field(repr=False)
@@ -45,4 +43,4 @@ class ForwardResponse:
     outcomes: Sequence[tuple[int, str]] = ()
     refusal: str = ""
     taken: int = 0
-    sharing: Sharing = Sharing.NONE
+    shares_keys: bool = True

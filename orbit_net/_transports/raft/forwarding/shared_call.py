@@ -6,7 +6,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._transports.raft.applying.waiters import PendingRequest
-from orbit_net._transports.raft.system.entries import Sharing, may_share, request_of
+from orbit_net._transports.raft.system.entries import may_share, request_of
 from orbit_net._transports.raft.system.shared_entry import outcomes_in
 
 if TYPE_CHECKING:
@@ -54,10 +54,10 @@ class SharedCall(PendingRequest):
             call.fail(error)
 
 
-def joined(queued: Iterable[Queued], accepted: Sharing) -> list[Queued]:
+def joined(queued: Iterable[Queued], *, shares_keys: bool) -> list[Queued]:
     """Return the commands, with one request for each run of parts that the leader lets share an entry."""
     requests: list[Queued] = []
-    for is_shared, group in groupby(queued, lambda each: may_share(each[1], accepted)):
+    for is_shared, group in groupby(queued, lambda each: may_share(each[1], shares_keys=shares_keys)):
         run = list(group)
         if is_shared is None:
             requests += run

@@ -35,7 +35,7 @@ from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
 from orbit_net._transports.raft.system.lock_queues import queue_of
 from orbit_net._transports.raft.system_client import SystemClient
-from orbit_net.errors import ConfigurationError, OrbitError, ProposalDropped
+from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -127,7 +127,6 @@ class _Lease:
         self._needs_release = False
         self._first_holder: str | None = None
         """The ID in the first record that this lease has had to wait for."""
-        self._may_queue = True
         self._dequeued = [str(view.node.node_id)]
         self._confirmed_at = -inf
         """The time before the last successful write was sent."""
@@ -198,16 +197,13 @@ class _Lease:
         if stored is None or self._is_own(stored):
             return False
         self._first_holder = self._first_holder or stored["lock"]
-        if not self._may_queue or stored["lock"] == self._first_holder:
+        if stored["lock"] == self._first_holder:
             return False
         return str(self._view.node.node_id) not in self._queue()
 
     async def _join_queue(self) -> None:
         node = self._view.node
-        try:
-            await SystemClient(node).join_queue(self._name, node.config.proposal_timeout)
-        except ProposalDropped:  # as by a leader of 0.13.0
-            self._may_queue = False
+        await SystemClient(node).join_queue(self._name, node.config.proposal_timeout)
 
     async def _draw_token(self) -> int:
         node, has_warned = self._view.node, False

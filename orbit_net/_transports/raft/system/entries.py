@@ -18,14 +18,13 @@ keyed                  ``repeat``: the index and the result of the first entry; 
 A stamp has a key's name and fingerprint, the key time and the key's expiry, both in milliseconds. Before an entry with
 a stamp, the leader may append ``writes`` of its own, for the row of :mod:`.clock`.
 
-A *part* is a key and a value. The receipts of a shared entry are a sixth field, at which 0.13.0 stops: a format
-mark, the key time, and the name, the fingerprint, the expiry and the result of each key.
+A *part* is a key and a value. The receipts of a shared entry are a sixth field: a format mark, the key time, and
+the name, the fingerprint, the expiry and the result of each key.
 """
 
 from __future__ import annotations
 
 import os
-from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
@@ -46,14 +45,6 @@ _KEYED: Final = ord("*")
 """The first bytes of a part. It never leaves its member in this form."""
 
 
-class Sharing(IntEnum):
-    """The parts that a leader lets share an entry."""
-
-    NONE = 0
-    UNKEYED = 1
-    ALL = 2
-
-
 def new_id() -> str:
     """Return the ID for a request."""
     return os.urandom(_ID_BYTES).hex()
@@ -70,11 +61,11 @@ def encode_part(key: IdempotencyKey | None, value: Any) -> bytes:
     return f"{'+' if key is None else '*'}{text}".encode()
 
 
-def may_share(command: bytes, accepted: Sharing) -> bool | None:
-    """Return whether a part may share an entry under a leader that has ``accepted`` some, or None for no part."""
+def may_share(command: bytes, *, shares_keys: bool) -> bool | None:
+    """Return whether a part may share an entry, or None for a command that is no part."""
     if command[0] == _UNKEYED:
-        return accepted > 0
-    return accepted is Sharing.ALL if command[0] == _KEYED else None
+        return True
+    return shares_keys if command[0] == _KEYED else None
 
 
 def request_of(parts: list[bytes]) -> bytes:

@@ -19,7 +19,7 @@ from orbit_net._transports.common.idempotency import REUSED, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
 from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, Sharing, decode, encode
+from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
 from orbit_net._transports.raft.system.lock_queues import joining, leaving
 from orbit_net._transports.raft.system.receipts import Receipt
 from orbit_net._transports.raft.system.shared_entry import SharedEntry
@@ -45,7 +45,7 @@ _INVALID: Final = (ValueError, TypeError, LookupError)
 
 
 class LeaderNotReady(ProposalDropped):
-    """The leader has yet to apply the entries of earlier terms, or takes a request only in another form."""
+    """The leader has yet to apply the entries of earlier terms."""
 
 
 class _Plan(NamedTuple):
@@ -73,10 +73,6 @@ class Evaluator:
         self._rows: dict[str, tuple[int, str | None]] = {}
         """The index and the text of the last write of each row in the overlay."""
         self._receipts: dict[str, Receipt] = {}
-
-    def sharing(self, core: RaftCore) -> Sharing:
-        """Return which parts this leader lets share an entry."""
-        return self._support.sharing(core.log.membership.members)
 
     def append(
         self, core: RaftCore, applied: int, request: bytes, now: int, context: Context, is_late: Callable[[], bool]
@@ -188,8 +184,6 @@ class Evaluator:
         """Evaluate parts in order, while there is room and time. The member sends the rest again."""
         now = 0
         if any(fields is not None for fields, _ in parts):
-            if self.sharing(core) is not Sharing.ALL:
-                raise LeaderNotReady("a member of the Raft group cannot apply a shared entry with idempotency keys")
             now = self._key_time(core, wall)
         limit = core.config.max_bytes
         shared = SharedEntry(core.log.last_index + 1, limit, now, self._read)

@@ -1,7 +1,7 @@
 """Holds back a group's first command for a state machine while a member has none, because it would stop that member.
 
-A member reports that in the metadata of its streams. Orbit-RS and releases up to 0.13.0 report nothing. Once the leader
-has applied such a command, it refuses none: a member without a state machine stops at the earlier one in any case.
+A member reports that in the metadata of its streams. Orbit-RS reports nothing. Once the leader has applied such a
+command, it refuses none: a member without a state machine stops at the earlier one in any case.
 """
 
 from __future__ import annotations

@@ -6,17 +6,19 @@ whether they lack a state machine.
 
 from __future__ import annotations
 
+import logging
 import re
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._transports.raft.system.clock import wall_time
-from orbit_net._transports.raft.system.entries import Sharing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from orbit_net._transports.raft.system.clock import KeyClock
     from orbit_net._transports.raft.system.machine_check import MachineCheck
+
+_log: Final = logging.getLogger("orbit_net.raft")
 
 _FORMAT: Final = "orbit-raft-system-format"
 _SHARED: Final = "orbit-raft-shared-receipts"
@@ -41,19 +43,16 @@ class MemberSupport:
         self._clock = clock
         self.is_reported = False
         self._supports = {node: True}
-        self._sharing = {node: True}
 
     def report(self, member: str, metadata: Mapping[str, Any]) -> None:
         """Record the metadata of a member's stream."""
-        self._supports[member] = _FORMAT in metadata
-        self._sharing[member] = _SHARED in metadata
+        is_supported = _SHARED in metadata
+        if _FORMAT in metadata and not is_supported and self._supports.get(member, True):
+            _log.error("the Raft member %s runs orbit_net 0.13, which cannot share this group: upgrade it", member)
+        self._supports[member] = is_supported
         self.machines.report(member, has_machine=_NO_MACHINE not in metadata)
         if _TIME.fullmatch(wall := metadata.get(_CLOCK, "")):
             self._clock.report(member, int(wall))
-
-    def sharing(self, members: Iterable[str]) -> Sharing:
-        """Return which parts may share an entry among ``members``. 0.13.0 stores one receipt for an entry."""
-        return Sharing.ALL if not self.is_reported or all(map(self._sharing.get, members)) else Sharing.UNKEYED
 
     def objection(self, members: Iterable[str]) -> str | None:
         """Return why system entries cannot be enabled in a group of ``members``."""
@@ -63,6 +62,6 @@ class MemberSupport:
         is_old = lacking[0] in self._supports
         cause = "runs an older release or Orbit-RS: upgrade it" if is_old else "has not reported its release: start it"
         return (
-            "the first use of idempotency keys, locks or replicated participants needs orbit_net 0.13 or newer on "
+            "the first use of idempotency keys, locks or replicated participants needs orbit_net 0.14 or newer on "
             f"every member of the Raft group. {lacking[0]} {cause}, or remove it"
         )

@@ -8,7 +8,7 @@ acknowledged commit is never missed: on each of its hosts it is either applied, 
   one atomic batch in the vote log. No log has their ID, so this is not for a function or a block, which can
   query its transaction.
 
-Whatever stands in the way, such as a lock, a failed check, message hooks or a host of an earlier release, is not
+Whatever stands in the way, such as a lock, a failed check, message hooks or a host without this request, is not
 reported from here. The operations then run in two phases, which wait for the obstacle or report it.
 """
 

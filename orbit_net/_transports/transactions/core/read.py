@@ -2,7 +2,7 @@
 
 An *unwritten* actor has no stored state. Its ``initial()`` may return another value each time, or on each node. So the
 read of such an actor is valid for as long as it stays unwritten, and the transaction's changes start from the state
-that the read has seen. The read's ID marks it, and its compensation carries that state. A node of 0.13.0 ignores both.
+that the read has seen. The read's ID marks it, and its compensation carries that state.
 """
 
 from __future__ import annotations

@@ -72,8 +72,8 @@ def commit_request(
 def function_value(result: str, request: str) -> str:
     """Return a commit's ``value``: the JSON of a function's result, and on a second line the digest of its request.
 
-    The digest is not the key's fingerprint, which is one value for all functions in stored receipts. Nodes of 0.13.0
-    ignore the second line, so both releases recognise each other's calls, under either leader.
+    The digest is not the key's fingerprint, which is one value for all functions in stored receipts. A receipt that
+    0.13.0 has stored lacks the second line, and answers any request.
     """
     return f"{result}{_REQUEST}{request}"
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 GROUP: Final = "the Raft group"
 """The name in the entry for the replicated types. It is no node's ID, which has a colon."""
 GROUP_LOG_ID: Final = 1
-"""The log ID in that entry. The group has no vote log, but an entry without an ID does not count, also for 0.12.0."""
+"""The log ID in that entry. The group has no vote log, but an entry without an ID does not count."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +32,8 @@ class Host:
         types: The actor types that it hosts.
         log_id: The ID of the vote log that has its states, or 0 if none is known.
         folder: The path by which the node or a move has opened that log's folder.
-        start: The ID of the latest known start on that log, or 0. 0.12.0 ignores it, and drops it from the file.
-        step: The latest known step of that start. 0.13.0 ignores and drops it.
+        start: The ID of the latest known start on that log, or 0.
+        step: The latest known step of that start.
     """
 
     types: frozenset[str] = frozenset()

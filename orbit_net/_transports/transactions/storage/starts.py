@@ -6,7 +6,7 @@ every recorded one. The file counts only for the log whose ID it has.
 
 A copy of a running node's folder has its current start. So a node that has written to its log counts up that start's
 *steps* from time to time, and the peers record the count too. The optional key ``steps`` has one for each of the latest
-starts. 0.13.0 drops it, which leaves those of earlier starts unknown.
+starts. A file of 0.13.0 lacks it, which leaves those of its starts unknown.
 
 The functions block, and raise :class:`StorageError`.
 """

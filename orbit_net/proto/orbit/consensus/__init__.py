@@ -146,7 +146,7 @@ class ForwardResponseProto(_pb.Message, name="orbit.consensus.ForwardResponsePro
     """If the last appended command had many parts, and its entry has only the first ones: their number."""
 
     sharing: "int" = _pb.declare(7, "uint32")
-    """The parts that may share an entry: none (0), those without an idempotency key (1), or all (2)."""
+    """The parts that may share an entry: all (2), or under a leader of 0.14.0 only those without an idempotency key (1)."""
 
 
 @_pb.dataclass

@@ -145,7 +145,7 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.ForwardResponseProto.errors': 'The reason for each rejection, by position in `indexes`. A rejection without one is temporary.',
     'orbit.consensus.ForwardResponseProto.refusal': 'Why the whole request was rejected; empty if it was not.',
     'orbit.consensus.ForwardResponseProto.taken': 'If the last appended command had many parts, and its entry has only the first ones: their number.',
-    'orbit.consensus.ForwardResponseProto.sharing': 'The parts that may share an entry: none (0), those without an idempotency key (1), or all (2).',
+    'orbit.consensus.ForwardResponseProto.sharing': 'The parts that may share an entry: all (2), or under a leader of 0.14.0 only those without an idempotency key (1).',
     'orbit.consensus.OutcomeQueryProto': "A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the\nreceiver has reached that entry. Index 0 requests all entries that have failed, and is answered immediately.",
     'orbit.consensus.OutcomeQueryProto.member_id': 'The asking member.',
     'orbit.consensus.OutcomeQueryProto.index': 'The log index of the entry.',

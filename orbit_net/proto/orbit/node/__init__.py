@@ -414,14 +414,10 @@ class GetReportResponse(_pb.Message, name="orbit.node.GetReportResponse", pool=d
     """The state store of its durable actors; absent if it hosts none."""
 
     serves: "bool" = _pb.declare(23, "bool")
-    """Whether it serves calls. It may do so although it is not ready, as a learner does. Releases up to 0.5.0 do not set
-    it; they serve if they are ready.
-    """
+    """Whether it serves calls. It may do so although it is not ready, as a learner does."""
 
     reach: "ReachReport | None" = _pb.declare(24, "message", optional=True)
-    """Its connections with the other nodes; absent if it does not check them: with a static directory, and up to
-    release 0.5.0.
-    """
+    """Its connections with the other nodes; absent if it does not check them: with a static directory."""
 
     embedded: "bool" = _pb.declare(25, "bool")
     """Whether it is an `EmbeddedNode`. That reports no links, and counts calls and ended transactions only for a minute
@@ -711,7 +707,7 @@ class RaftMemberReport(_pb.Message, name="orbit.node.RaftMemberReport", pool=def
     """The member's match index; 0 unless the reporting node is the leader."""
 
     address: "str" = _pb.declare(4, "string")
-    """The member's address, as `host:port`; empty if that is not known, and up to release 0.5.0."""
+    """The member's address, as `host:port`; empty if that is not known."""
 
 
 @_pb.dataclass
@@ -740,13 +736,13 @@ class RaftReport(_pb.Message, name="orbit.node.RaftReport", pool=default_message
     """The members. A leader also reports the replication progress of each."""
 
     catching_up: "bool" = _pb.declare(8, "bool")
-    """Whether the node has yet to catch up with the leader. Releases up to 0.3.0 do not set it."""
+    """Whether the node has yet to catch up with the leader."""
 
     idempotency_keys: "int" = _pb.declare(9, "uint64")
     """The idempotency keys that it retains."""
 
     key_retention: "int" = _pb.declare(10, "uint64")
-    """The seconds for which a key with the default time holds: 24 hours, or less at the limit. 0 if the node runs 0.13.0."""
+    """The seconds for which a key with the default time holds: 24 hours, or less at the limit."""
 
 
 @_pb.dataclass

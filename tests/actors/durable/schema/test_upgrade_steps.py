@@ -176,13 +176,13 @@ async def test_record_that_returns_after_its_version_is_retired_fails(deploy, st
         await balance(cluster, bare)
 
 
-async def test_steps_that_0_12_0_has_recorded_keep_their_suspects_and_stay_in_the_record(deploy, store):
+async def test_steps_that_0_12_0_has_recorded_keep_their_suspects(deploy, store):
     cluster = await deploy(purse(2, {1: note}, total=int))
     step = {"sample": {"balance": 1234}, "converts": ["state"], "suspects": ["state.balance"], "certain": True}
     history = json.loads(store.records["#schema/Box"].data) | {"steps": {"1": step}}
     overwrite(store, "#schema/Box", json.dumps(history).encode())
     await cluster.restart(release := purse(2, {1: note}, total=int, more=bool))
-    assert json.loads(store.records["#schema/Box"].data)["steps"] == {"1": step}
+    assert json.loads(store.records["#schema/Box"].data)["steps"]["1"]["suspects"] == ["state.balance"]
     await accept(cluster, store, release)
     assert await total(cluster, release) is None
 
