@@ -9,7 +9,7 @@ from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.classes.records.fingerprint import Fingerprint
 from orbit_net._actors.classes.turn import tagged
 from orbit_net._actors.state.ids import id_of
-from orbit_net._transports.common.idempotency import DEFAULT_TTL, IdempotencyKey
+from orbit_net._transports.common.idempotency import ACTOR_KEYS, DEFAULT_TTL, IdempotencyKey
 from orbit_net.errors import Overloaded
 
 if TYPE_CHECKING:
@@ -30,23 +30,31 @@ class CallKeys:
 
     def key_of(self, invocation: Invocation, header: Header) -> IdempotencyKey:
         """Return the key of a call that has one. Raises :class:`Overloaded` if only another voter can compute it."""
-        name = f"actor/{id_of(invocation.reference)} {header.key}"  # no ID has a space
-        return IdempotencyKey(name, self._fingerprint(invocation, header), DEFAULT_TTL)
+        name = f"{ACTOR_KEYS}{id_of(invocation.reference)} {header.key}"  # no ID has a space
+        found = self._fingerprint(invocation, header)
+        if found is None:
+            return IdempotencyKey(name, "", DEFAULT_TTL)
+        if not found.digests:  # the arguments have only one form
+            return IdempotencyKey(name, found.canonical, DEFAULT_TTL)
+        # Which digest stays the same depends on the classes of the two nodes that get a call and its repetition.
+        digests = found.digests.split()
+        first = digests[-1] if header.origin else found.canonical  # a leader of 0.14.0 compares only this one
+        further = sorted({found.request, *digests} - {first})
+        return IdempotencyKey(name, first, DEFAULT_TTL, " ".join(further))
 
-    def _fingerprint(self, invocation: Invocation, header: Header) -> str:
-        """Return what all voters take for the same call. Raises :class:`Overloaded` if only another can know that."""
+    def _fingerprint(self, invocation: Invocation, header: Header) -> Fingerprint | None:
+        """Return a call's digests, or None if it is invalid. Raises :class:`Overloaded` if another voter may differ."""
         actor_type = invocation.reference.addressable_type
         try:
             actor_class = self._classes[actor_type]
             sent: Any = tagged(*actor_class.bind(invocation), header.tags)
             method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
             arguments = visiting(unknown, method.decode, *sent)
-            found = Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
+            return Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
         except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
             if self._voters.has_other_code(actor_type):
                 text = (
                     f"{invocation.reference}.{invocation.method} was not run: with a key, it needs a node with its code"
                 )
                 raise Overloaded(text) from None
-            return ""
-        return found.digests.split()[-1] if header.origin else found.canonical
+            return None

@@ -26,16 +26,23 @@ MIN_DEFAULT_TTL: Final = 600_000
 _MAX_TTL: Final = 1e11
 """Seconds that stand for any longer time: 3,000 years, which a float still holds to the millisecond."""
 
+ACTOR_KEYS: Final = "actor/"
+"""The start of the name of each key of an actor's call."""
+
 NEEDS_KEY: Final = "idempotency_ttl has no effect without an idempotency_key"
 REUSED: Final = "the idempotency key was already used for another request"
 
 
 class IdempotencyKey(NamedTuple):
-    """A key as a Raft group stores it. ``name`` includes the kind of call, and ``ttl`` is in milliseconds."""
+    """A key as a Raft group stores it. ``name`` includes the kind of call, and ``ttl`` is in milliseconds.
+
+    ``digests`` are further fingerprints, separated by spaces. Two requests are the same if they have any in common.
+    """
 
     name: str
     fingerprint: str
     ttl: float
+    digests: str = ""
 
 
 def check_key(key: object) -> str:

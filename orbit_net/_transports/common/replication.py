@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import Enum
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Set
@@ -59,6 +59,10 @@ class Verdict(Enum):
     """Its key has the receipt of another request."""
     KEYS_FULL = "full"
     TOO_LARGE = "large"
+
+
+NOT_STORED: Final = object()
+"""The result of a repetition, if the first result was too large or no JSON value, or has been evicted."""
 
 
 class Outcome(NamedTuple):

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
-from orbit_net._transports.common.replication import Outcome, Verdict
+from orbit_net._transports.common.replication import NOT_STORED, Outcome, Verdict
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.system.clock import LAG_ROW
 from orbit_net._transports.raft.system.entries import ENABLE, ENVELOPE, encode, encode_part, new_id
 from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
-from orbit_net._transports.raft.system.receipts import NOT_STORED
 from orbit_net._transports.raft.system.state import MAX_RESULT
 from orbit_net.errors import OutcomeUnknown, ProposalDropped, RaftError
 
@@ -24,8 +23,8 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.node import RaftNode
 
 _NOT_STORED: Final = (
-    "the command with this idempotency key was applied in entry %d, but its result cannot be repeated: return a JSON "
-    f"value of at most {MAX_RESULT:,} characters from apply()"
+    "the command with this idempotency key was applied in entry %d, but its result cannot be repeated: it has been "
+    f"evicted, or apply() did not return a JSON value of at most {MAX_RESULT:,} bytes"
 )
 _CERTAIN: Final = 0.5
 """The share of a key's time within which a missing receipt is proof. The rest is for the leaders' clocks."""
@@ -146,7 +145,7 @@ class SystemClient:
     def receipt(self, key: IdempotencyKey) -> Outcome | None:
         """Return what a request with this key would get by this member's replica."""
         receipt = self._node.system.receipts.find(key.name, self.key_time())
-        return None if receipt is None else receipt.outcome(key.fingerprint)
+        return None if receipt is None else receipt.outcome(key.fingerprint, key.digests)
 
     def retention(self) -> float:
         """Return the seconds for which keys with the default time hold at present."""
@@ -161,12 +160,13 @@ class SystemClient:
         """Apply a command of the state machine unless its key has a receipt, and return the first result."""
         node, deadline = self._node, anyio.current_time() + timeout
         await self._enable(deadline)
+        fields = key.name, key.fingerprint, key.ttl
         doubt: OutcomeUnknown | None = None
         sent_at = anyio.current_time()
         while True:
             try:
                 if doubt is None:
-                    sent_at, request = anyio.current_time(), encode(new_id(), "command", key, command.decode())
+                    sent_at, request = anyio.current_time(), encode(new_id(), "command", fields, command.decode())
                     outcome = (await node.propose_encoded(request, timeout, forward=self._forward)).result
                 else:
                     outcome, doubt = await self.settle(key, sent_at, timeout), None

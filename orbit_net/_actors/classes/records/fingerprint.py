@@ -76,7 +76,7 @@ class Fingerprint:
         digests: Further digests, separated by spaces. One leaves out default values, so that it stays the same when a
             class or the method gains a default. One is of the JSON as it was sent. One has no trailing zeros in
             its decimals.
-        canonical: The one without default values and trailing zeros, for a receipt that has room for only one.
+        canonical: The one without default values and trailing zeros, which a Raft group stores as the fingerprint.
 
     ``origin`` is given for a nested call, and is the digest of the call with the caller's key. Within the same such
     call, two nested calls are also the same if they differ only in timestamps and UUIDs.

@@ -20,6 +20,10 @@ a stamp, the leader may append ``writes`` of its own, for the row of :mod:`.cloc
 
 A *part* is a key and a value. The receipts of a shared entry are a sixth field: a format mark, the key time, and
 the name, the fingerprint, the expiry and the result of each key.
+
+If a key has further digests, they follow the JSON on a line of their own: that of its request, of an entry with its
+stamp, and of the result in its receipt. A request then has a line for each part. 0.14.0 reads only the JSON, so it
+compares the fingerprints alone, and works with all three.
 """
 
 from __future__ import annotations
@@ -40,6 +44,9 @@ _ID_END: Final = len(_HEAD) + 2 * _ID_BYTES
 ENVELOPE: Final = _ID_END + 64
 """The most bytes that a request adds to its parts, or a shared entry to its outcomes, writes and receipts."""
 RECEIPTS: Final = "receipts 2"
+DIGESTS: Final = "\ndigests 1 "
+"""Precedes a key's further digests, and has their format."""
+_DIGESTS: Final = DIGESTS.encode()
 _UNKEYED: Final = ord("+")
 _KEYED: Final = ord("*")
 """The first bytes of a part. It never leaves its member in this form."""
@@ -55,10 +62,23 @@ def encode(identity: str, *fields: Any) -> bytes:
     return f'{_HEAD}{identity}",{write_unicode_json(fields, may_be_deep=False)[1:]}'.encode()
 
 
+def digests_line(key: IdempotencyKey) -> str:
+    """Return the line with a key's further digests, or nothing if it has none."""
+    return DIGESTS + key.digests if key.digests else ""
+
+
+def digests_in(data: bytes) -> list[str]:
+    """Return the further digests of each part of a request, or nothing if no part has any."""
+    _, *lines = data.split(_DIGESTS)
+    return [line.decode() for line in lines]
+
+
 def encode_part(key: IdempotencyKey | None, value: Any) -> bytes:
     """Return the part for a request that the leader is to evaluate."""
-    text = write_unicode_json((key, value), may_be_deep=False)
-    return f"{'+' if key is None else '*'}{text}".encode()
+    if key is None:
+        return f"+{write_unicode_json((None, value), may_be_deep=False)}".encode()
+    text = write_unicode_json(((key.name, key.fingerprint, key.ttl), value), may_be_deep=False)
+    return f"*{text}{digests_line(key)}".encode()
 
 
 def may_share(command: bytes, *, shares_keys: bool) -> bool | None:
@@ -73,7 +93,13 @@ def request_of(parts: list[bytes]) -> bytes:
     head = f'{_HEAD}{new_id()}",'.encode()
     if len(parts) == 1:
         return b'%b"request",%b' % (head, parts[0][2:])
-    return b'%b"many",null,[%b]]' % (head, b",".join([part[1:] for part in parts]))
+    values = b",".join([part[1:] for part in parts])
+    if _DIGESTS not in values:
+        return b'%b"many",null,[%b]]' % (head, values)
+    split = [part[1:].partition(_DIGESTS) for part in parts]
+    values = b",".join([value for value, _, _ in split])
+    lines = b"".join([_DIGESTS + digests for _, _, digests in split])
+    return b'%b"many",null,[%b]]%b' % (head, values, lines)
 
 
 def decode(data: bytes) -> list[Any]:

@@ -12,17 +12,18 @@ appended since. So requests for one row need not wait for each other's commit. T
 from __future__ import annotations
 
 from collections import deque
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._base.strict_json import write_json
+from orbit_net._base.strict_json import write_unicode_json
 from orbit_net._transports.common.idempotency import REUSED, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.raft.core.messages import Role, not_leader
 from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, encode
+from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, digests_in, digests_line, encode
 from orbit_net._transports.raft.system.lock_queues import joining, leaving
-from orbit_net._transports.raft.system.receipts import Receipt
-from orbit_net._transports.raft.system.shared_entry import SharedEntry
+from orbit_net._transports.raft.system.receipts import Receipt, without_result
+from orbit_net._transports.raft.system.shared_entry import SharedEntry, can_repeat
 from orbit_net._transports.raft.system.tokens import TOKEN_ROW
 from orbit_net.errors import ProposalDropped
 
@@ -131,16 +132,16 @@ class Evaluator:
         if not self.state.is_enabled:
             raise ValueError("the log has no entry that enables it")
         if kind == "many":
-            return self._plan_many(core, identity, value, wall, is_late)
-        key, now = None, 0
+            return self._plan_many(core, identity, value, digests_in(request), wall, is_late)
+        key, now, limit = None, 0, core.config.max_bytes
         if fields is not None:
-            key, now = IdempotencyKey(*fields), self._key_time(core, wall)
-            if (answer := self._answer_for_key(kind, key, now, {})) is not None:
+            key, now = IdempotencyKey(*fields, *digests_in(request)), self._key_time(core, wall)
+            if (answer := self._answer_for_key(kind, key, now, {}, limit)) is not None:
                 verdict, text, first_index = answer
                 if verdict is Verdict.REPEATED:
                     return _Plan(encode(identity, "repeat", first_index, text))
                 return _Plan(encode(identity, "refusal", verdict.value, text))
-        index, limit = core.log.last_index + 1, core.config.max_bytes
+        index = core.log.last_index + 1
         if kind == "command" and key is not None:
             plan = self._plan_command(identity, key, value, index, now)
         elif kind == "token":
@@ -163,7 +164,7 @@ class Evaluator:
         return now
 
     def _answer_for_key(
-        self, kind: str, key: IdempotencyKey, now: int, in_entry: Mapping[str, Receipt]
+        self, kind: str, key: IdempotencyKey, now: int, in_entry: Mapping[str, Receipt], limit: int
     ) -> tuple[Verdict, str, int] | None:
         """Return the verdict on a request that must not run, with the reason, or the first result and its index."""
         stored = self.state.receipts.find(key.name, now)
@@ -174,12 +175,20 @@ class Evaluator:
             return None
         if stored is None and kind == "command":  # only the state machine will show whether the first one succeeds
             return None
-        if receipt.fingerprint != key.fingerprint:
+        if not receipt.matches(key.fingerprint, key.digests):
             return Verdict.KEY_REUSED, REUSED, 0
+        if not can_repeat(receipt.result, limit):  # a refusal would claim that the request has had no effect
+            return Verdict.REPEATED, without_result(key.name, receipt.result), receipt.log_index
         return Verdict.REPEATED, receipt.result, receipt.log_index
 
     def _plan_many(
-        self, core: RaftCore, identity: str, parts: list[list[Any]], wall: int, is_late: Callable[[], bool]
+        self,
+        core: RaftCore,
+        identity: str,
+        parts: list[list[Any]],
+        digests: list[str],
+        wall: int,
+        is_late: Callable[[], bool],
     ) -> _Plan:
         """Evaluate parts in order, while there is room and time. The member sends the rest again."""
         now = 0
@@ -187,9 +196,10 @@ class Evaluator:
             now = self._key_time(core, wall)
         limit = core.config.max_bytes
         shared = SharedEntry(core.log.last_index + 1, limit, now, self._read)
-        for fields, value in parts:
+        for (fields, value), further in zip_longest(parts, digests, fillvalue=""):
             try:
-                is_added = self._add_part(shared, None if fields is None else IdempotencyKey(*fields), value)
+                key = None if fields is None else IdempotencyKey(*fields, further)
+                is_added = self._add_part(shared, key, value)
             except _INVALID as error:
                 is_added = shared.answer(None, _cannot_evaluate(core, error))
             if not (is_added and shared.has_room) or is_late():
@@ -203,7 +213,9 @@ class Evaluator:
         return _Plan(entry, shared.writes, shared.receipts, taken if taken < len(parts) else 0)
 
     def _add_part(self, shared: SharedEntry, key: IdempotencyKey | None, value: Any) -> bool:
-        if key is not None and (answer := self._answer_for_key("request", key, shared.now, shared.receipts)):
+        if key is not None and (
+            answer := self._answer_for_key("request", key, shared.now, shared.receipts, shared.limit)
+        ):
             return shared.answer(*answer)
         return shared.add(self._evaluate(value, shared.read), key)
 
@@ -230,8 +242,10 @@ class Evaluator:
         evaluation = self._evaluate(value, self._read)
         if key is None or not evaluation.is_success:
             return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
-        receipt = Receipt(key.fingerprint, now + key.ttl, index, write_json(evaluation.result))
-        return _Plan(encode(identity, "writes", *evaluation, _stamp(key, now)), evaluation.writes, {key.name: receipt})
+        line = digests_line(key)
+        receipt = Receipt(key.fingerprint, now + key.ttl, index, write_unicode_json(evaluation.result) + line)
+        entry = encode(identity, "writes", *evaluation, _stamp(key, now)) + line.encode()
+        return _Plan(entry, evaluation.writes, {key.name: receipt})
 
 
 def _plan_own(identity: str, result: Any, writes: Mapping[str, str | None]) -> _Plan:

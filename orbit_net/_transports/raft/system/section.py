@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.strict_json import read_own_json, write_json
+from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._transports.raft.system.state import SystemState
 from orbit_net.errors import StateMachineFailed
 
@@ -57,7 +57,7 @@ def _frames(kind: str, items: Iterable[tuple[tuple[Any, ...], int]]) -> Iterator
 
 
 def _frame(*fields: Any) -> bytes:
-    data = write_json(fields).encode()
+    data = write_unicode_json(fields).encode()
     return len(data).to_bytes(_LENGTH) + data
 
 

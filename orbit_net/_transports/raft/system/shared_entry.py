@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.strict_json import write_json
+from orbit_net._base.strict_json import write_unicode_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import ENVELOPE, RECEIPTS, encode
+from orbit_net._transports.raft.system.entries import ENVELOPE, RECEIPTS, digests_line, encode
 from orbit_net._transports.raft.system.receipts import Receipt, repetition
 from orbit_net.errors import ProposalDropped
 
@@ -22,7 +22,7 @@ _SUCCEEDED: Final = Verdict.SUCCEEDED.value
 _FAILED: Final = Verdict.FAILED.value
 _REPEATED: Final = Verdict.REPEATED.value
 _ESCAPED: Final = 6
-"""The most bytes for one character of a string in JSON. One of JSON in ASCII needs two."""
+"""The most bytes for one character of a string in JSON. One byte of a string that is itself JSON needs two."""
 _AROUND: Final = 64
 """The most bytes around the strings of one outcome, write or receipt."""
 
@@ -38,18 +38,18 @@ class SharedEntry:
 
     def __init__(self, index: int, limit: int, now: int, read: Read) -> None:
         self.now = now
+        self.limit = limit
         self.outcomes: list[Any] = []
         self.writes: dict[str, str | None] = {}
         self.receipts: dict[str, Receipt] = {}
         self._index = index
-        self._limit = limit
         self._size = ENVELOPE
         self._read = read
 
     @property
     def has_room(self) -> bool:
         """Whether a further request probably fits. One that does not has been evaluated in vain."""
-        return 2 * self._size <= self._limit
+        return 2 * self._size <= self.limit
 
     def read(self, row: str) -> str | None:
         """Return the text of a row after the requests so far."""
@@ -58,15 +58,16 @@ class SharedEntry:
     def add(self, evaluation: Evaluation, key: IdempotencyKey | None) -> bool:
         """Add an evaluated request, unless it may not fit beside the others. Return whether it is added."""
         is_success, result, writes = evaluation
-        text = write_json(result)
-        size = _AROUND + len(text)
+        text = write_unicode_json(result)
+        size = _AROUND + len(text.encode())
         for row, written in writes.items():
             size += _AROUND + _ESCAPED * len(row)
             if written is not None:
                 size += (2 if written.isascii() else _ESCAPED) * len(written)
         key = key if is_success else None
         if key is not None:
-            size += _AROUND + _ESCAPED * (len(key.name) + len(key.fingerprint)) + 2 * len(text)
+            text += digests_line(key)
+            size += _AROUND + _ESCAPED * (len(key.name) + len(key.fingerprint)) + 2 * len(text.encode())
         outcome = None if is_success and result is None else (_SUCCEEDED if is_success else _FAILED, result)
         if not self._append(outcome, size):
             return False
@@ -80,7 +81,7 @@ class SharedEntry:
         return self._append((verdict and verdict.value, text, first_index), _AROUND + _ESCAPED * len(text))
 
     def _append(self, outcome: Any, size: int) -> bool:
-        if self.outcomes and self._size + size > self._limit:
+        if self.outcomes and self._size + size > self.limit:
             return False
         self._size += size
         self.outcomes.append(outcome)
@@ -93,6 +94,12 @@ class SharedEntry:
             return encode(identity, *fields)
         receipts = [(name, each.fingerprint, each.expires, each.result) for name, each in self.receipts.items()]
         return encode(identity, *fields, (RECEIPTS, self.now, receipts))
+
+
+def can_repeat(result: str, limit: int) -> bool:
+    """Return whether an entry of at most ``limit`` bytes can carry a receipt's result, which it escapes once more."""
+    room = limit - ENVELOPE - _AROUND
+    return _ESCAPED * len(result) <= room or len(write_unicode_json(result).encode()) <= room
 
 
 def outcomes_in(shared: Outcome) -> list[Outcome | ProposalDropped]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_json
+from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_unicode_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import RECEIPTS, decode
+from orbit_net._transports.raft.system.entries import DIGESTS, RECEIPTS, decode, digests_in
 from orbit_net._transports.raft.system.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
 MAX_RESULT: Final = 262_144
-"""Characters of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
+"""Bytes of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
 
 
 class KeyedCommand(NamedTuple):
@@ -55,7 +55,7 @@ class SystemState:
             self.is_enabled = True
             match kind:
                 case "writes":
-                    return self._write(index, *fields)
+                    return self._write(index, entry, *fields)
                 case "command":
                     return self._admit(*fields)
                 case "repeat":
@@ -74,6 +74,7 @@ class SystemState:
     def _write(
         self,
         index: int,
+        entry: bytes,
         is_success: bool,
         result: Any,
         writes: dict[str, str | None],
@@ -89,7 +90,7 @@ class SystemState:
             else:
                 table[row] = text
         if stamp is not None:
-            self._add_receipt(index, stamp, write_json(result))
+            self._add_receipt(index, stamp, DIGESTS.join([write_unicode_json(result), *digests_in(entry)]))
         if receipts is not None:
             mark, now, added = receipts
             if mark != RECEIPTS:
@@ -106,6 +107,8 @@ class SystemState:
         name, fingerprint, now, _ = stamp
         if may_be_used and (receipt := self.receipts.find(name, now)) is not None:
             return receipt.outcome(fingerprint)
+        # A leader of 0.14.0 may have evicted a key that this replica still has. All must treat a later copy alike.
+        self.receipts.discard(name)
         return KeyedCommand(command.encode(), stamp)
 
     def record(self, index: int, keyed: KeyedCommand, result: Any) -> Outcome:
@@ -127,7 +130,7 @@ class SystemState:
 def _stored(result: Any) -> str:
     """Return a result's JSON, or nothing if a repetition could not get an equal value."""
     try:
-        text = write_exact_keys(result)
+        text = write_exact_keys(result, write_unicode_json)
     except (TypeError, ValueError):
         return ""
-    return text if len(text) <= MAX_RESULT and read_own_json(text) == result else ""
+    return text if len(text.encode()) <= MAX_RESULT and read_own_json(text) == result else ""

@@ -80,7 +80,7 @@ class Committers:
         try:
             return await attempts.repeat(commit, drafts, key)
         except Repeated as repeated:
-            return states_in(repeated.result, drafts)
+            return states_in(repeated.first_result(), drafts)
 
     async def snapshot(
         self, actors: Collection[AddressableReference], within: Timeout, *, is_replicated: bool
@@ -123,7 +123,7 @@ class Committers:
         try:
             return await attempts.repeat(once, function, key)
         except Repeated as repeated:
-            result: T = repeated_value(repeated.result, digest)
+            result: T = repeated_value(repeated.first_result(), digest)
             return result
 
     def _key(self, name: str, request: object, ttl: Timeout) -> IdempotencyKey:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_sorted_json
+from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_sorted_json, write_unicode_json
 from orbit_net._transports.common.idempotency import digest
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.replicated.requests import (
@@ -67,7 +67,7 @@ def digest_of(request: object) -> str:
 def storable(result: Any) -> str:
     """Return the JSON of a result. Raises :class:`ConfigurationError` unless a repetition could return it."""
     try:
-        text = write_exact_keys(result)
+        text = write_exact_keys(result, write_unicode_json)
     except (TypeError, ValueError) as error:
         fault = str(error)
     else:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import REUSED
-from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.common.replication import NOT_STORED, Verdict
 from orbit_net._transports.transactions.transaction_id import name_of, reference_of
 from orbit_net.errors import (
     NotLeader,
@@ -54,7 +54,13 @@ class Repeated(Exception):
 
     def __init__(self, result: Any) -> None:
         super().__init__("an earlier call with the same idempotency key has committed")
-        self.result = result
+        self._result = result
+
+    def first_result(self) -> Any:
+        """Return the result of the commit. Raises :class:`TransactionInDoubt` if the group no longer has it."""
+        if self._result is NOT_STORED:
+            raise TransactionInDoubt(f"{self}, but its result is too large to repeat, or has been evicted") from None
+        return self._result
 
 
 def commit_request(
