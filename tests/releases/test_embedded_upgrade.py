@@ -8,7 +8,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net.errors import OrbitError, TransactionRefused
+from orbit_net.errors import InvocationFailed, OrbitError, SaveFailed, TransactionRefused
 from orbit_net.transactions import replicate_states
 from support.embedded_nodes import peers_named
 from support.embedded_processes import INITIAL, Ended, group
@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow, pytest.mark
 
 PROGRAM = {"hosts": {"Account": ["a", "b"]}, "has_store": True}
 ACCOUNTS = [f"Account/{number}" for number in range(12)]
+KINDS = 5
 DEPOSIT = dict.fromkeys(ACCOUNTS, 1)
 
 
@@ -51,7 +52,8 @@ async def lead(nodes, name):
 class KeyedLoad:
     """Sends numbered requests with idempotency keys to random nodes, and records the first result of each.
 
-    The number selects the kind: a list of operations, an increment, or a transaction's function.
+    The number selects the kind: a list of operations, an increment, a transaction's function, or an actor's call
+    without a dataclass, or with one and with reminders.
     """
 
     def __init__(self, nodes):
@@ -64,7 +66,8 @@ class KeyedLoad:
 
     async def _send(self, number, process):
         commands = [("change", {f"Account/{number}": 1}), ("increment", "sold"), ("deposit", "Account/shared", 1)]
-        return await process.call(*commands[number % 3], idempotency_key=f"request {number}")
+        commands += [("count", number), ("sell", number)]
+        return await process.call(*commands[number % KINDS], idempotency_key=f"request {number}")
 
     async def _complete(self, number):
         """Repeat a request until a node returns its result. A restart or an election may fail any attempt."""
@@ -73,7 +76,7 @@ class KeyedLoad:
                 try:
                     with suppress(Ended):
                         return await self._send(number, self._random.choice([*self._nodes.running.values()]))
-                except TransactionRefused:
+                except (InvocationFailed, SaveFailed, TransactionRefused):
                     raise
                 except OrbitError:
                     continue
@@ -91,13 +94,23 @@ class KeyedLoad:
         while len(self._results) < goal:
             await self._progress.wait()
         numbers = [*self._results]
-        for number in numbers[-9:] + numbers[:3] + self._random.sample(numbers, 9):
+        for number in numbers[-9:] + numbers[:KINDS] + self._random.sample(numbers, 9):
             for name, process in self._nodes.running.items():
                 assert await self._send(number, process) == self._results[number], f"request {number} on {name}"
 
+    async def _verify_till(self, counts, sales):
+        with anyio.fail_after(HANG):
+            while len((till := await self._nodes["a"].call("sales"))["mailed"]) < len(sales):
+                await anyio.sleep(0.1)
+        assert sorted(till["sold"]) == sorted(counts + sales)
+        assert [self._results[one] for one in till["sold"]] == [f"№ {one + 1}" for one in range(len(till["sold"]))]
+        assert sorted(till["booked"]) == sorted(till["mailed"]) == sales
+
     async def verify(self):
         """Check that each request was applied once, and that no two have seen the same state."""
-        lists, increments, functions = ([one for one in self._results if one % 3 == kind] for kind in range(3))
+        kinds = [sorted(one for one in self._results if one % KINDS == kind) for kind in range(KINDS)]
+        lists, increments, functions, counts, sales = kinds
+        await self._verify_till(counts, sales)
         assert sorted(self._results[one] for one in increments) == [*range(1, len(increments) + 1)]
         assert sorted(self._results[one] - INITIAL for one in functions) == [*range(len(functions))]
         for process in self._nodes.running.values():
@@ -111,13 +124,14 @@ class KeyedLoad:
 @pytest.mark.release
 @pytest.mark.timeout(300)
 async def test_rolling_upgrade_and_rollback_under_keyed_load_apply_each_request_once(tmp_path, release):
-    program = {"has_store": True, "snapshot_threshold": 200}
+    program = {"has_store": True, "has_till": True, "snapshot_threshold": 200}
     steps = [  # the node, how it ends while it is the leader, its next release, and the leaders after that
         ("a", signal.SIGTERM, None, "ab"),
         ("b", signal.SIGKILL, None, "cb"),
         ("a", signal.SIGKILL, release, "ab"),
         ("c", signal.SIGTERM, None, "ac"),
         ("a", signal.SIGTERM, None, "ac"),
+        ("c", signal.SIGTERM, release, "c"),  # with the keys that a wholly upgraded group has stored
     ]
     async with group(tmp_path, peers_named(*"abc")) as nodes:
         await nodes.start(*"abc", release=release, **program)

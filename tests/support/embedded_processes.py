@@ -9,7 +9,8 @@ import shutil
 import signal
 import sys
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
+from decimal import Decimal
 from itertools import count
 from pathlib import Path
 
@@ -174,6 +175,21 @@ class Commands:
     async def increment(self, key, by=1, **options):
         return await ReplicatedKeyValue(self._node.raft).increment(key, by, **options)
 
+    async def count(self, number, **options):
+        from support.upgrade_tills import Till
+
+        return await self._node.actor(Till, "one", **options).count(number)
+
+    async def sell(self, number, **options):
+        from support.upgrade_tills import Sale, Till
+
+        return await self._node.actor(Till, "one", **options).sell(Sale(number, Decimal("1.50")))
+
+    async def sales(self):
+        from support.upgrade_tills import Till
+
+        return asdict(await self._node.actor(Till, "one").read())
+
     async def read(self, names):
         return list((await self._node.transactions.coordinator.snapshot(map(_actor, names), within=HANG)).values())
 
@@ -224,7 +240,15 @@ async def _run_commands(commands, tasks):
 
 
 async def serve(
-    name, peers, *, types=("Account",), hosts=None, has_store=False, database=None, snapshot_threshold=None
+    name,
+    peers,
+    *,
+    types=("Account",),
+    hosts=None,
+    has_store=False,
+    has_till=False,
+    database=None,
+    snapshot_threshold=None,
 ):
     """Run a node with an ``Account`` for each of ``types``, and the type ``Row`` if it has a ``database``."""
     participants = {actor_type: Account() for actor_type in types}
@@ -233,6 +257,10 @@ async def serve(
 
         participants["Row"] = PostgresParticipant(database, change)
     options = {}
+    if has_till:
+        from support.upgrade_tills import Till
+
+        options["actors"] = [Till]
     if snapshot_threshold is not None:
         options["raft"] = replace(EmbeddedNode.DEFAULT_RAFT, snapshot_threshold=snapshot_threshold)
     store = KeyValueStore() if has_store else None
