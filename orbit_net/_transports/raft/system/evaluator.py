@@ -12,7 +12,6 @@ appended since. So requests for one row need not wait for each other's commit. T
 from __future__ import annotations
 
 from collections import deque
-from itertools import zip_longest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import write_unicode_json
@@ -133,9 +132,11 @@ class Evaluator:
             raise ValueError("the log has no entry that enables it")
         if kind == "many":
             return self._plan_many(core, identity, value, digests_in(request), wall, is_late)
-        key, now, limit = None, 0, core.config.max_bytes
+        key, now = None, 0
+        limit = core.config.max_bytes
         if fields is not None:
-            key, now = IdempotencyKey(*fields, *digests_in(request)), self._key_time(core, wall)
+            key = _key_of(fields, digests_in(request), 0)
+            now = self._key_time(core, wall)
             if (answer := self._answer_for_key(kind, key, now, {}, limit)) is not None:
                 verdict, text, first_index = answer
                 if verdict is Verdict.REPEATED:
@@ -196,9 +197,9 @@ class Evaluator:
             now = self._key_time(core, wall)
         limit = core.config.max_bytes
         shared = SharedEntry(core.log.last_index + 1, limit, now, self._read)
-        for (fields, value), further in zip_longest(parts, digests, fillvalue=""):
+        for part, (fields, value) in enumerate(parts):
             try:
-                key = None if fields is None else IdempotencyKey(*fields, further)
+                key = None if fields is None else _key_of(fields, digests, part)
                 is_added = self._add_part(shared, key, value)
             except _INVALID as error:
                 is_added = shared.answer(None, _cannot_evaluate(core, error))
@@ -246,6 +247,12 @@ class Evaluator:
         receipt = Receipt(key.fingerprint, now + key.ttl, index, write_unicode_json(evaluation.result) + line)
         entry = encode(identity, "writes", *evaluation, _stamp(key, now)) + line.encode()
         return _Plan(entry, evaluation.writes, {key.name: receipt})
+
+
+def _key_of(fields: list[Any], digests: list[str], part: int) -> IdempotencyKey:
+    """Return the key of the part with this number, in a request that has these further ``digests``."""
+    name, fingerprint, ttl = fields
+    return IdempotencyKey(name, fingerprint, ttl, digests[part] if digests else "")
 
 
 def _plan_own(identity: str, result: Any, writes: Mapping[str, str | None]) -> _Plan:

@@ -124,12 +124,12 @@ class Cluster:
                 self.history.shared(entry.writes, entry.parts)
             return is_added
 
-        def observed_write(state, index, is_success, result, writes, *receipts):
+        def observed_write(state, index, entry, is_success, result, writes, *receipts):
             try:
                 self.history.applied(index, writes)
             except InvariantViolation as error:
                 self.world.broke(error)
-            return write(state, index, is_success, result, writes, *receipts)
+            return write(state, index, entry, is_success, result, writes, *receipts)
 
         def ambushed_submit(client, request, *arguments, **options):
             if self.faults is not None and request[0] == "commit" and request[2] is not None:
