@@ -28,6 +28,7 @@ _CONVERTED_KEY: Final = re.compile(r'"[-0-9tfn](?:(?<=[-0-9])[0-9.e+-]*|rue|alse
 Such a key is a quoted number, ``true``, ``false`` or ``null``. The pattern has their first characters in one class,
 and then the rest of each, because that rejects most strings twice as fast as four whole alternatives do.
 """
+_SURROGATE_PAIR: Final = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
 _BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
 _NO_STRUCTURE: Final = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
@@ -36,13 +37,24 @@ class TooDeepError(ValueError):
     """A JSON value is nested more than :data:`DEPTH` levels deep."""
 
 
-def read_json(text: str | bytes, *, allow_nan: bool = False) -> Any:
+class LongNumber(float):
+    """A JSON number whose ``text`` differs from the shortest form of its nearest float, for a ``Decimal``."""
+
+    __slots__ = ("text",)
+
+    text: str
+
+
+def read_json(text: str | bytes, *, allow_nan: bool = False, keep_digits: bool = False) -> Any:
     """Return the value of a text, which is UTF-8 if it is bytes. Raises :class:`ValueError`, and nothing else.
 
-    ``allow_nan`` accepts ``NaN`` and the infinities, which Raft logs and snapshots of format 1 may contain.
+    ``allow_nan`` accepts ``NaN`` and the infinities, which Raft logs and snapshots of format 1 may contain. With
+    ``keep_digits``, a number that a float would round is a :class:`LongNumber`.
     """
     text = text if isinstance(text, str) else str(text, "utf-8")
     decoder = _LENIENT if allow_nan else _DECODER
+    if keep_digits:
+        decoder = _KEEPING_DIGITS
     try:
         # decode() skips whitespace with two regular expressions, which takes as long as parsing a short text.
         try:
@@ -63,7 +75,7 @@ def write_json(value: Any, *, may_be_deep: bool = True) -> str:
 
     ``may_be_deep=False`` skips the check of the depth, for a value of a fixed shape.
     """
-    # The commonest results of actors, for which setting up the encoder is all the work.
+    # Common results, for which setting up the encoder is all the work.
     if value is None:
         return "null"
     if type(value) is int:
@@ -106,6 +118,30 @@ def write_unicode_json(value: Any, *, may_be_deep: bool = True) -> str:
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()  # lone surrogates
 
 
+def write_value_json(value: Any, *, may_be_deep: bool = True) -> str:
+    """Return JSON like :func:`write_unicode_json`, for an actor's argument, result or state.
+
+    Also raises :class:`ValueError` for a string that would be read as another.
+    """
+    # The commonest results of actors, for which setting up the encoder is all the work.
+    if value is None:
+        return "null"
+    if type(value) is int:
+        return f"{value}"
+    try:
+        text = "".join(_encode_unicode(value, 0))
+    except RecursionError:
+        raise TooDeepError(TOO_DEEP) from None
+    if may_be_deep and len(text) > _SHALLOW:
+        _check_depth(text)
+    if text.isascii():
+        return text
+    escaped = text.encode(errors="backslashreplace").decode()
+    if len(escaped) != len(text) and _SURROGATE_PAIR.search(text):
+        raise ValueError("two surrogate code points would be read as one character")
+    return escaped
+
+
 def write_sorted_json(value: Any) -> str:
     """Return ``json.dumps(value, sort_keys=True)``, for a stored digest. A cycle raises :class:`RecursionError`."""
     return "".join(_encode_sorted(value, 0))
@@ -132,8 +168,24 @@ def _finite(text: str) -> float:
     return number
 
 
+def number_of(text: str) -> float:
+    """Parse a JSON number with a fraction or an exponent. Raises :class:`ValueError` if it is out of range."""
+    number = _finite(text)
+    if _digits(repr(number)) == _digits(text):
+        return number
+    long = LongNumber(number)
+    long.text = text
+    return long
+
+
+def _digits(number: str) -> str:
+    """Return the significant digits of a number."""
+    return number.lower().partition("e")[0].replace(".", "").strip("-0")
+
+
 _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)
 _LENIENT: Final[Any] = json.JSONDecoder()
+_KEEPING_DIGITS: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=number_of)
 
 
 def _encoder(**options: Any) -> Callable[[Any, int], Iterable[str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 from orbit_net._base.public import set_module
-from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._base.strict_json import read_json, write_value_json
 from orbit_net._base.validation import Timeout, timeout_of
 from orbit_net._transports.common.model.message import new_invocation
 from orbit_net.errors import ConfigurationError, DecodeError
@@ -105,6 +105,6 @@ class ActorRef:
 def arguments_text(method: str, given: Any) -> str:
     """Return the JSON of an invocation's arguments. Raises :class:`ConfigurationError`."""
     try:
-        return write_json(given)
+        return write_value_json(given)
     except (TypeError, ValueError) as error:
         raise ConfigurationError(f"the arguments of {method} cannot be written as JSON: {error}") from error

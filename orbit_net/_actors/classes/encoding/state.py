@@ -39,7 +39,6 @@ method.
 from __future__ import annotations
 
 import logging
-import re
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -50,14 +49,15 @@ from orbit_net._actors.classes.encoding.conversion import Mismatch, below, visit
 from orbit_net._actors.classes.encoding.parts import parts_of
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.classes.encoding.values import Converters
-from orbit_net._base.strict_json import read_own_json, write_unicode_json
+from orbit_net._base.strict_json import read_own_json, write_unicode_json, write_value_json
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
+    from orbit_net._actors.classes.encoding.conversion import Visitor
+
 _log: Final = logging.getLogger("orbit_net.messaging")
 
-_ESCAPED_PAIR: Final = re.compile(r"(?<!\\)(?:\\\\)*\\ud[89ab]..\\ud[c-f]")
 _SAMPLES: Final = 32
 """Default values that must be equal to count as constant. A random choice often gives the same one twice."""
 _SAMPLED: Final = 1 << 18
@@ -95,12 +95,9 @@ class StoredState(NamedTuple):
 def stored_json(value: Any, *, may_be_deep: bool = True) -> str:
     """Return the JSON of a part of a record, leaving room for the three levels of nesting around it."""
     try:
-        text = write_unicode_json([[[value]]])[3:-3] if may_be_deep else write_unicode_json(value, may_be_deep=False)
+        return write_value_json([[[value]]])[3:-3] if may_be_deep else write_value_json(value, may_be_deep=False)
     except ValueError as error:
         raise Mismatch(str(error), _path_of_invalid(value)) from None
-    if "\\ud" in text and _ESCAPED_PAIR.search(text):
-        raise Mismatch("two surrogate code points would be read as one character", _path_of_invalid(value))
-    return text
 
 
 def _path_of_invalid(value: Any) -> str:
@@ -154,7 +151,7 @@ class StateCodec:
                 )
                 _log.warning(text, self._actor_name, name)
 
-    def read(self, stored: StoredState, unknown: UnknownFields | None = None) -> Any:
+    def read(self, stored: StoredState, unknown: Visitor | None = None) -> Any:
         """Return a new object. Without ``unknown``, a field that the class does not have is an error."""
         data = read_own_json(stored.text)
         try:
@@ -198,13 +195,13 @@ class StateCodec:
         """Return the JSON value of a record with all defaults, and without the fields that the class lacks."""
         return read_own_json(self._write_new(self.decoded(data)).text)
 
-    def decoded(self, data: Any) -> Any:
-        """Return a new object for the JSON value of a record, without the fields that the class lacks."""
-        return visiting(UnknownFields(), within, "state", self._decode, data)
+    def decoded(self, data: Any, unknown: Visitor | None = None) -> Any:
+        """Return a new object for the JSON value of a record. The fields that the class lacks go to ``unknown``."""
+        return visiting(unknown or UnknownFields(), within, "state", self._decode, data)
 
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()
-        state = visiting(unknown, within, "state", self._decode, data)
+        state = self.decoded(data, unknown)
         names = frozenset(unknown.names())
         for name in sorted(names):
             if self._is_new(name):

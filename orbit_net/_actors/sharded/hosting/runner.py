@@ -6,7 +6,7 @@ import logging
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._base.aio.user_errors import reraise_fatal
-from orbit_net._base.strict_json import write_json
+from orbit_net._base.strict_json import write_value_json
 from orbit_net._transports.streams.chain import WaitChain, calling
 from orbit_net._transports.streams.failure import failure_of, is_declared, refusal
 from orbit_net._transports.streams.guarantees import check_needs_no_state
@@ -133,7 +133,7 @@ class PlainRunner:
             value = await getattr(self._actor, method)(*positional, **named)
             # From here on, an error must say that the method did run, so that the caller does not retry it.
             returned = True
-            result = InvocationValue(write_json(value))
+            result = InvocationValue(write_value_json(value))
         except BaseException as error:  # noqa: BLE001 - an actor may raise anything
             reraise_fatal(error)
             if not is_declared(error):
