@@ -52,7 +52,7 @@ class StateIterator:
 
         self._read = state_reader(actor_type)
         self._open = open_pages
-        self._selection = actor_type if isinstance(actor_type, str) else name_of(actor_type), prefix
+        self._selection = actor_type if isinstance(actor_type, str) else name_of(actor_type), str.__str__(prefix)
         self._resumes = resumes
         self._pages: Pages | None = None
         self._rows: deque[Row] = deque()

@@ -6,6 +6,7 @@ import re
 from typing import Final
 from urllib.parse import quote, unquote
 
+from orbit_net._transports.common.model.key import FORMATTED
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey
 
@@ -18,6 +19,26 @@ def id_of(reference: AddressableReference) -> str:
     if isinstance(key, StringKey):
         return f"{name}/{_quoted(key.key)}"
     return name if isinstance(key, NoKey) else f"{name}/{'#' if isinstance(key, Int64Key) else '##'}{key.key}"
+
+
+def former_id(reference: AddressableReference) -> str | None:
+    """Return the other ID under which releases up to 0.14.0 may have stored an actor, or None.
+
+    Within one process, they formatted a key that needs no quoting. So the member ``M = "m"`` of a ``(str, Enum)`` gave
+    ``Stock/Size.M``. A key that has crossed the network was always its value.
+    """
+    formatted = getattr(reference.key, FORMATTED, None)
+    if formatted is None or _quoted(str(reference.key)) != str(reference.key):
+        return None
+    return f"{_quoted(reference.addressable_type)}/{formatted}"
+
+
+def stored_under_former_id(former: str) -> str:
+    """Return why a call is refused while its actor has a record under the ID ``former``."""
+    return (
+        f"an earlier release has stored this actor as {former}, so it would start empty under its key's value; "
+        f"pass the key {former.partition('/')[2]!r}, or move the state with 'orbit-net state show', 'put' and 'delete'"
+    )
 
 
 def reference_of(actor: str) -> AddressableReference:

@@ -113,7 +113,7 @@ class KeyIterator:
         if not isinstance(prefix, str):
             raise invalid_argument("prefix", prefix, "a string")
         self._read = read
-        self._selection = actor_type, prefix
+        self._selection = str.__str__(actor_type), str.__str__(prefix)
         self._after: str | None = ""
         self._keys: deque[PlainKey] = deque()
 

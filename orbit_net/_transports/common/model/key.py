@@ -13,20 +13,36 @@ from orbit_net.errors import ConfigurationError
 MAX_KEY: Final = 2_048
 """Maximum length of a key received from a peer: enough for a URL."""
 
+FORMATTED: Final = "_formatted"
+"""An attribute of a key that was given as an object whose ``format`` is other text, such as ``Size.M``: that text."""
+
 _NO_KEY_TEXT: Final = "no-key"
 _MAX_INTEGER_LENGTH: Final = len(str(-(1 << 63)))
 
 
+class _Formatted:
+    """Has the slot :data:`FORMATTED`. That is no field, so it is neither compared nor sent."""
+
+    __slots__ = (FORMATTED,)
+
+
 @set_module("orbit_net.model")
 @dataclass(frozen=True, slots=True)
-class StringKey:
-    """An actor key that is a string, possibly empty."""
+class StringKey(_Formatted):
+    """An actor key that is a string, possibly empty. An instance of a subclass of ``str`` becomes its plain value."""
 
     key: str
 
     def __post_init__(self) -> None:
-        if not isinstance(self.key, str):
-            raise ConfigurationError(f"StringKey.key is {self.key!r}; it must be text")
+        if type(self.key) is not str:
+            self._take_plain_value(self.key)
+
+    def _take_plain_value(self, given: object) -> None:
+        if not isinstance(given, str):
+            raise ConfigurationError(f"StringKey.key is {given!r}; it must be text")
+        object.__setattr__(self, "key", str.__str__(given))
+        if (formatted := f"{given}") != self.key:
+            object.__setattr__(self, FORMATTED, formatted)
 
     def __str__(self) -> str:
         return self.key
@@ -76,7 +92,8 @@ Key: TypeAlias = StringKey | Int32Key | Int64Key | NoKey
 def key_of(value: Key | str | int | UUID | None) -> Key:
     """Convert a plain value to an actor key: a string, a 64-bit integer, or None for a singleton actor.
 
-    A UUID is the same key as its string, in lower case and with hyphens.
+    A UUID is the same key as its string, in lower case and with hyphens. A member of an enum that derives from ``str``
+    or ``int`` is the same key as its value.
     """
     match value:
         case None:
@@ -87,7 +104,7 @@ def key_of(value: Key | str | int | UUID | None) -> Key:
         case bool():
             raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, a UUID, None or a Key")
         case int():
-            return Int64Key(value)
+            return Int64Key(int.__int__(value))
         case StringKey() | Int32Key() | Int64Key() | NoKey():
             return value
         case UUID():

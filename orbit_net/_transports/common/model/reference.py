@@ -28,8 +28,11 @@ class AddressableReference(Hashed):
         if not self.addressable_type:
             raise ConfigurationError("an actor reference needs a type that is not empty")
         given: object = self.addressable_type
-        if isinstance(given, type):
-            raise ConfigurationError(f"a reference takes the type's name, such as {given.__name__!r}, not a class")
+        if type(given) is not str:
+            if isinstance(given, type):
+                raise ConfigurationError(f"a reference takes the type's name, such as {given.__name__!r}, not a class")
+            if isinstance(given, str):  # an enum's member would be formatted as its name
+                object.__setattr__(self, "addressable_type", str.__str__(given))
         if not isinstance(self.key, (StringKey, Int32Key, Int64Key, NoKey)):
             raise ConfigurationError(
                 f"the key of {self.addressable_type} is {self.key!r}; it must be a Key, such as StringKey(text)"

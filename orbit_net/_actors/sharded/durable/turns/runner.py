@@ -26,7 +26,7 @@ from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.header import NO_HEADER, Header, read_header
 from orbit_net._actors.classes.records import schedule
 from orbit_net._actors.classes.records.document import Snapshot
-from orbit_net._actors.classes.results import result_text, unmarked
+from orbit_net._actors.classes.results import result_text
 from orbit_net._actors.sharded.durable.turns import decisions, repair_turns
 from orbit_net._actors.sharded.durable.turns.decisions import Action
 from orbit_net._actors.sharded.durable.turns.locks import GRACE, Locks, lock_seconds, retry_delay
@@ -41,6 +41,7 @@ from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._transports.common.model.key import FORMATTED
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net._transports.streams.chain import calling
 from orbit_net._transports.streams.failure import failure_of, is_declared, refusal
@@ -284,6 +285,8 @@ class DurableRunner:
     def prepare(self, turn: Turn) -> Awaitable[Failure | InvocationFailure | None] | None:
         """Return the read of the record, unless the cached one is current."""
         self._fired = None
+        if hasattr(turn.invocation.reference.key, FORMATTED) and not turn.background:
+            return self._storage.check_former_id(turn.invocation.reference)  # the turn then reads its own record
         return None if self._storage.is_current(turn.note.loads) or self.is_locked else self._storage.refresh()
 
     def method_of(self, turn: Turn) -> str:
@@ -356,8 +359,6 @@ class DurableRunner:
                 ending = decisions.after_success(before, after, header, context.fingerprint, result, now)
             else:
                 ending = decisions.after_failure(before, header, result, now, trusted=storage.trusted)
-        elif isinstance(ending.result, InvocationValue) and not header.reads_marks:
-            ending = ending._replace(result=InvocationValue(unmarked(method, ending.result.value)))
         return await self._execute(ending, context, before)
 
     async def _execute(self, ending: Ending, context: TurnContext, before: Document) -> InvocationResult:
@@ -445,6 +446,8 @@ class DurableRunner:
     async def run_reentrant(self, turn: Turn) -> InvocationResult | Failure:
         """Run a re-entrant method on a copy of the last saved state."""
         storage, header = self._storage, turn.note.header
+        if not turn.background and (failure := await storage.check_former_id(turn.invocation.reference)) is not None:
+            return failure
         # Under a lock, the transaction may have been committed and acknowledged already.
         is_cached = storage.trusted and self._locks.lock is None
         if header.transaction and storage.may_be_swept:

@@ -39,7 +39,8 @@ from orbit_net._actors.classes.records.document import (
 )
 from orbit_net._actors.classes.schema.guard import cause_of
 from orbit_net._actors.sharded.durable.turns.transaction import NO_RECORD, UNKNOWN, Entry
-from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.ids import former_id, id_of, stored_under_former_id
+from orbit_net._actors.state.listing import is_tombstone
 from orbit_net._actors.state.store import (
     MAX_COMMIT_BYTES,
     MAX_ID,
@@ -78,6 +79,7 @@ class Storage:
     """The record of one activation. An actor without state has an empty one, which is never loaded or written."""
 
     __slots__ = (
+        "_absent_id",
         "_claim",
         "_definition",
         "_fresh",
@@ -105,6 +107,8 @@ class Storage:
         """Whether the activation must end: it is superseded, its record is unreadable, or a save has failed."""
         self.loads = 0
         """The number of refreshes started."""
+        self._absent_id = ""
+        """A former ID of the actor that is known to have no record."""
         self._fresh = 0
         """The refresh that gave the snapshot, or 0 if the record may have changed since."""
         self._trusted_until: int | None = None
@@ -171,6 +175,19 @@ class Storage:
             except Exception as error:  # noqa: BLE001 - the store may be a user's
                 return self._unavailable(error)
         return Snapshot(record.version, record.fence, document, digest)
+
+    async def check_former_id(self, called: AddressableReference) -> Failure | InvocationFailure | None:
+        """Return the response for a turn that must not start, because its key's :func:`former_id` has a record."""
+        former = former_id(called)
+        if former is None or former == self._absent_id or not self._definition.stateful:
+            return None
+        record = await self._read(former)
+        if isinstance(record, Failure):
+            return record
+        if record is not None and not is_tombstone(record):
+            return refusal(stored_under_former_id(former))
+        self._absent_id = former
+        return None
 
     async def _read(self, name: str) -> Record | Failure | None:
         try:
