@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import re
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import Parameter
@@ -28,6 +30,17 @@ _KEPT: Final = "__orbit_parameters__"
 
 _NAMED: Final = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 _PLACED: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+_REFERENCE_NAMES: Final = frozenset({"reference", "ref"})
+_OPTIONAL_WORDS: Final = frozenset({"None", "NoneType", "Optional", "Union", "ForwardRef"})
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return a signature, also if its annotations have names that only type checkers import."""
+    if sys.version_info >= (3, 14):  # which evaluates them here
+        from annotationlib import Format  # noqa: PLC0415 - new in that version
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
 
 
 class MethodParameters:
@@ -36,7 +49,7 @@ class MethodParameters:
     __slots__ = ("_known", "_max_positional", "_min_positional", "_needed", "function", "signature")
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.signature = inspect.signature(function)
+        self.signature = signature_of(function)
         self.function = function
         parameters = list(self.signature.parameters.values())[1:]
         placed = [one for one in parameters if one.kind in _PLACED]
@@ -174,14 +187,47 @@ def marks_of(actor_class: type) -> Marks:
 
 
 def _constructor(actor_class: type) -> Callable[[AddressableReference], Any]:
-    """Return a function that calls the class with an actor's reference, unless it takes no arguments."""
-    # A subclass of a built-in type may have no signature, and Python 3.14 evaluates the annotations of one.
-    with suppress(ValueError, NameError):
-        # The decorator of a plain actor's constructor may take the reference itself.
-        is_decorated = hasattr(inspect.getattr_static(actor_class, "__init__"), "__wrapped__")
-        if not inspect.signature(actor_class).parameters and (is_typed(actor_class) or not is_decorated):
-            return lambda _: actor_class()
-    return actor_class
+    """Return a function that calls the class, with an actor's reference if the constructor takes one."""
+    try:
+        first = next(iter(signature_of(actor_class).parameters.values()), None)
+    except ValueError:  # a subclass of a built-in type may have no signature
+        return actor_class
+    if is_typed(actor_class):
+        takes_reference = first is not None and _is_reference(actor_class, first)
+    else:  # the decorator of a plain actor's constructor may take the reference itself
+        takes_reference = first is not None or hasattr(inspect.getattr_static(actor_class, "__init__"), "__wrapped__")
+    return actor_class if takes_reference else lambda _: actor_class()
+
+
+def _is_reference(actor_class: type, first: Parameter) -> bool:
+    """Return whether the first parameter of an ``Actor``'s constructor gets the reference, or keeps its default.
+
+    Raises :class:`ConfigurationError` if its declaration allows both.
+    """
+    if first.default is first.empty:
+        return first.kind is not Parameter.VAR_KEYWORD
+    if first.kind is Parameter.KEYWORD_ONLY:
+        return False
+    types = _type_names(first.annotation)
+    if types == {"AddressableReference"}:
+        return True
+    if first.name.strip("_") in _REFERENCE_NAMES:
+        return types.isdisjoint({"str", "int"}) and not isinstance(first.default, (str, int))
+    if first.default is None and types <= {"Any", "object"}:
+        raise ConfigurationError(
+            f"the constructor of {actor_class.__name__} has the optional parameter {first.name!r}, which may or may "
+            "not be the actor's reference; annotate it with its type, such as 'AddressableReference | None', or "
+            "give the node a factory"
+        )
+    return False
+
+
+def _type_names(annotation: Any) -> set[str]:
+    """Return the names in an annotation, without modules and None. As text, it needs no import to have run."""
+    if annotation is Parameter.empty:
+        return set()
+    text = getattr(annotation, "__forward_arg__", None) or inspect.formatannotation(annotation)
+    return set(re.findall(r"\b\w+\b(?![.=])", text)) - _OPTIONAL_WORDS
 
 
 class ActorType:
@@ -203,6 +249,8 @@ class ActorType:
         self.make: Callable[[AddressableReference], Any] = _constructor(actor_class) if factory is None else factory
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)
+        self.with_decimals: Collection[str] = ()
+        """The methods with a ``Decimal`` in their parameters, whose numbers must keep all digits."""
         self.has_on_activate = hasattr(actor_class, "on_activate")
         self.has_on_deactivate = hasattr(actor_class, "on_deactivate")
         self.reentrant = marks_of(actor_class).reentrant
@@ -223,7 +271,7 @@ class ActorType:
         if found is None:
             raise self._refusal(method, self.lacks(method))
         try:
-            given = read_json(arguments) if arguments else []
+            given = read_json(arguments, keep_digits=method in self.with_decimals) if arguments else []
             if invocation.wrapped:
                 given = unwrap(given)
         except ValueError as error:

@@ -210,6 +210,7 @@ class ActorServer(Openable):
         """Register an actor class under ``name``, by default the class name or that of :func:`stored_as`.
 
         ``factory`` is called with the actor's reference. By default it is the class, which may also take no arguments.
+        An optional parameter of an :class:`Actor` keeps its default, unless it is annotated or named as the reference.
         The optional hooks ``async def on_activate(self)`` and ``on_deactivate(self)`` run around each activation.
         Raises :class:`ConfigurationError` if the name is taken.
         """
