@@ -16,9 +16,7 @@ from orbit_net._actors.classes.encoding.conversion import IGNORE_UNKNOWN, Conver
 from orbit_net._actors.classes.encoding.leaves import leaves_of
 from orbit_net._actors.classes.encoding.rebuilt import marking_rebuilt
 from orbit_net._actors.classes.encoding.state import StateCodec
-from orbit_net._actors.classes.encoding.tags import inlined
 from orbit_net._actors.classes.encoding.values import Converters
-from orbit_net._base.strict_json import write_json
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -27,18 +25,25 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.encoding.conversion import Visitor
     from orbit_net._actors.classes.encoding.leaves import Leaves
     from orbit_net._actors.classes.encoding.state import StoredState
-    from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
-    from orbit_net._actors.classes.header import Header
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
 
 
 class MethodDefinition:
-    """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`."""
+    """Converts the arguments and the result of one method. Conversions raise :class:`Mismatch`.
+
+    The options are those of :class:`Converters`.
+    """
 
     def __init__(
-        self, name: str, function: Callable[..., Any], parameters: MethodParameters, *, exact: bool = False
+        self,
+        name: str,
+        function: Callable[..., Any],
+        parameters: MethodParameters,
+        *,
+        exact: bool = False,
+        sent: bool = False,
     ) -> None:
         self.name = name
         self._function = function
@@ -46,7 +51,7 @@ class MethodDefinition:
         self.transactional: bool = getattr(function, TRANSACTIONAL, False)
         if self.transactional and getattr(function, REENTRANT, False):
             raise ConfigurationError(f"{function.__qualname__} cannot be both @transactional and @reentrant")
-        hints, strict = hints_of(function), Converters(exact=exact)
+        hints, strict = hints_of(function), Converters(exact=exact, sent=sent)
 
         def converter(name: str, converters: Converters = strict) -> Converter:
             try:
@@ -77,30 +82,27 @@ class MethodDefinition:
         self.has_classes = strict.has_classes
         """Whether an argument has a class, which may gain fields."""
         self.has_decimals = strict.has_decimals
-        results = Converters()
-        self._encode_result, self._decode_result, self._plain_result, _ = converter("return", results)
+        results = Converters(sent=sent)
+        self._encode_result, self._decode_result, self.plain_result, _ = converter("return", results)
         self.returns_classes = results.has_classes
-        self.returns_members = results.has_tagged_classes
-        """Whether the result may have a class in a union."""
+
+    @cached_property
+    def sent(self) -> MethodDefinition:
+        """The same method for the values that a proxy sends and receives, which must arrive as they are."""
+        return MethodDefinition(self.name, self._function, self.parameters, sent=True)
 
     @cached_property
     def exact(self) -> MethodDefinition:
         """The same method for arguments that are saved, which must keep their values and types."""
         return MethodDefinition(self.name, self._function, self.parameters, exact=True)
 
-    def result_text(self, value: Any, header: Header, unknown: UnknownFields | None = None) -> str:
-        """Return the JSON of a result. A proxy that has sent tags gets union members by name, and unknown fields."""
-        if type(value) is self._plain_result:
-            return write_json(value)
-        if header.tags and unknown is not None and unknown.keeps_unknown():
-            return write_json(inlined(visiting(unknown, within, "result", self._encode_result, value)))
-        if self.returns_members and header.tags:
-            return write_json(inlined(within("result", self._encode_result, value)))
-        return write_json(within("result", self._encode_result, value))
+    def encode_result(self, value: Any) -> Any:
+        """Convert a result to a JSON value."""
+        return within("result", self._encode_result, value)
 
     def decode_result(self, value: Any, keeper: Callable[[], Visitor]) -> Any:
         """Convert the JSON of a result. A newer node may return more fields, which go to ``keeper()``."""
-        if type(value) is self._plain_result:
+        if type(value) is self.plain_result:
             return value
         try:
             return within("result", self._decode_result, value)
@@ -245,12 +247,6 @@ class ActorDefinition:
 def _steps_of(actor_class: Any, current: int) -> Mapping[int, Callable[[Any], Any] | None]:
     """Return the upgrade steps of a class. Raises :class:`ConfigurationError` unless each earlier version has one."""
     name, steps = actor_class.__name__, actor_class.upgrade_steps
-    if hasattr(actor_class, "upgrade_state"):
-        raise ConfigurationError(
-            f"{name} defines upgrade_state, which is no longer called: move the code under each 'if version == N' to "
-            "a function that takes and returns the data, declare upgrade_steps = {N: function, ...}, and delete "
-            "upgrade_state. See the upgrade steps of 0.13.0 in the changelog"
-        )
     if not isinstance(steps, Mapping):
         raise ConfigurationError(f"{name}.upgrade_steps must map versions to functions, as in {{1: function}}")
     for version, step in steps.items():

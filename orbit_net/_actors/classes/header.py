@@ -43,7 +43,6 @@ class Header(NamedTuple):
         origin: For a derived idempotency key, the digest of the call that has the caller's own key.
         tags: The JSON of the arguments' tags. It is not empty if a proxy has encoded arguments that have classes,
             or reads a result that has classes.
-        reads_marks: Whether a result with classes may be marked with its schema version. A proxy of 0.13 reads none.
     """
 
     slot: str = ""
@@ -59,7 +58,6 @@ class Header(NamedTuple):
     clock: str = ""
     origin: str = ""
     tags: str = ""
-    reads_marks: bool = False
 
     @property
     def caller(self) -> str:
@@ -68,16 +66,19 @@ class Header(NamedTuple):
 
     def from_proxy(self, tags: str) -> Header:
         """Return the header for a call of a proxy, whose arguments have these ``tags``."""
-        return self._replace(tags=tags, reads_marks=True) if tags else self
+        return self._replace(tags=tags) if tags else self
 
     def text(self) -> str:
         """Return the wire form."""
-        return f"[{quote(self.slot)},{self.sequence},{self.sent}]" if self[3:] == _RARE else write_json(self)
+        if self[3:] == _RARE:
+            return f"[{quote(self.slot)},{self.sequence},{self.sent}]"
+        # An OrbitNode of 0.14.0 marks the result of a call with tags only if the 14th item is true.
+        return write_json((*self, bool(self.tags)))
 
 
 NO_HEADER: Final = Header()
 _RARE: Final = NO_HEADER[3:]
-_TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER[:-2]))
+_TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER[:-1]))
 
 
 def read_header(text: str) -> Header:
@@ -94,6 +95,6 @@ def read_header(text: str) -> Header:
         if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not 0 <= item < 1 << 63):
             raise ValueError("an item has the wrong type or size")
     header = Header(*items[: len(NO_HEADER)])
-    if type(header.tags) is not str or type(header.reads_marks) is not bool:
+    if type(header.tags) is not str:
         raise ValueError("an item has the wrong type or size")
     return header

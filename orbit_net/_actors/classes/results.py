@@ -1,14 +1,17 @@
-"""Marks a result that has classes with the schema version that has written it, and reads such a result. No I/O.
+"""Writes and reads the JSON of a result, with its tags and the schema version that has written it. No I/O.
 
-The reader may have another version than the writer: a kept result outlives a deployment, and nodes and clients are not
-deployed at the same instant. Its class would then read a converted field as it is, or take the default for it.
+A result that has classes is *marked* with that version. The reader may have another version than the writer: a kept
+result outlives a deployment, and nodes and clients are not deployed at the same instant. Its class would then read a
+converted field as it is, or take the default for it.
 
 Receipts store the mark, so the shape of an unchanged type must stay the same in later releases.
 
 A marked result is ``["$orbit.result", version, shape, value]``. The shape is ``"state"`` for the actor's state, which
 the reader can upgrade, and otherwise a digest of the result's type. That is followed by `` DIGEST=VERSION`` for each
 other actor class whose state is in the result, with the digest of its name. A reader compares the versions of the
-classes that both programs define. Only the callers that ask for it get the mark.
+classes that both programs define. Only a proxy gets the mark; it is the caller whose header has tags.
+
+A union's member names its class in the JSON. The other tags, such as time zones, follow it in a :mod:`trailer`.
 """
 
 from __future__ import annotations
@@ -18,15 +21,19 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.classes.definition import ActorDefinition
-from orbit_net._actors.classes.encoding.conversion import Mismatch
-from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
+from orbit_net._actors.classes.encoding import tags
+from orbit_net._actors.classes.encoding.conversion import Mismatch, visiting
+from orbit_net._actors.classes.encoding.scalars import accepting_offsets
+from orbit_net._actors.classes.encoding.trailer import trailer_of
 from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, shape_of_result, states_in_result
+from orbit_net._base.strict_json import write_value_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from orbit_net._actors.classes.definition import MethodDefinition
     from orbit_net._actors.classes.encoding.conversion import Visitor
+    from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
     from orbit_net._actors.classes.header import Header
 
 _MARK: Final = "$orbit.result"
@@ -51,21 +58,41 @@ def result_text(
     definition: ActorDefinition, method: MethodDefinition, value: Any, header: Header, unknown: UnknownFields | None
 ) -> str:
     """Return the JSON of a result for the sender of ``header``. Raises :class:`Mismatch`."""
-    text = method.result_text(value, header, unknown)
-    if header.reads_marks and method.returns_classes:
-        return f'{_START}{definition.version},"{result_shape(definition.actor_class, method).text}",{text}]'
-    return text
-
-
-def unmarked(method: MethodDefinition, text: str) -> str:
-    """Return the JSON of a kept result, for a caller that reads no marks."""
-    return text.split(",", 3)[3][:-1] if method.returns_classes and text.startswith(_START) else text
+    is_marked = method.returns_classes and bool(header.tags)
+    before = tags.latest[0]
+    trailer = ""
+    if type(value) is method.plain_result:
+        written = value
+    elif method.returns_classes and not is_marked:  # this caller takes the JSON as it is, and builds no object from it
+        written = method.encode_result(value)
+    else:
+        if unknown is not None and unknown.keeps_unknown():
+            written = visiting(unknown, method.sent.encode_result, value)
+        else:
+            written = method.sent.encode_result(value)
+        if tags.latest[0] is not before:
+            written = tags.inlined(written) if is_marked else written
+            trailer = trailer_of(tags.tags_of(written, tuples=False))
+    try:
+        text = write_value_json(written)
+    except ValueError as error:
+        raise Mismatch(str(error), "result") from None
+    if is_marked:
+        text = f'{_START}{definition.version},"{result_shape(definition.actor_class, method).text}",{text}]'
+    return text + trailer
 
 
 def read_result(
-    definition: ActorDefinition, method: MethodDefinition, value: Any, keeper: Callable[[], Visitor]
+    definition: ActorDefinition, method: MethodDefinition, value: Any, keeper: Callable[[], Visitor], tree: Any = None
 ) -> Any:
-    """Convert a parsed result for a caller that has ``definition``. Raises :class:`Mismatch`."""
+    """Convert a parsed result for a caller that has ``definition``. Raises :class:`Mismatch`.
+
+    ``tree`` has the tags of its trailer, and ``keeper()`` gets the fields that the caller's classes lack.
+    """
+    if tree is not None:
+        if method.returns_classes and _looks_marked(value):
+            tree = [None, None, None, tree]
+        return accepting_offsets(read_result, definition, method, tags.with_tags(value, tree), keeper)
     if not (method.returns_classes and _looks_marked(value)):
         return method.decode_result(value, keeper)
     _, version, written, value = value
@@ -77,7 +104,7 @@ def read_result(
         return method.decode_result(value, keeper)
     if is_same_shape and version < definition.version:
         try:
-            return definition.state.read(definition.upgraded(value, version), UnknownFields())
+            return definition.state.read(definition.upgraded(value, version), keeper())
         except Exception as error:  # also from an upgrade step; the caller must learn that the method has run
             reason = error if isinstance(error, Mismatch) else f"an upgrade step raised {type(error).__name__}"
             raise Mismatch(f"result: it cannot be upgraded from schema version {version}: {reason}") from error

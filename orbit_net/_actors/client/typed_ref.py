@@ -8,6 +8,8 @@ from orbit_net._actors.classes.argument_versions import parameter_versions, with
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
+from orbit_net._actors.classes.encoding.trailer import SPACES, tags_after
+from orbit_net._actors.classes.encoding.unknown_fields import received
 from orbit_net._actors.classes.results import read_result
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._actors.client.reference import ActorRef, arguments_text
@@ -44,19 +46,21 @@ class TypedRef(ActorRef):
         if not self._definition.stateful:
             name = self.reference.addressable_type
             raise ConfigurationError(f"{name} has no state, so it cannot store an idempotency key")
-        self._key = check_key(key)
+        self._key = str.__str__(check_key(key))  # a subclass may format all its values alike
 
     async def carry(
         self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
     ) -> Any:
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
-        value = self._parsed(method, await self._send(method, given, signature))
+        text = await self._send(method, given, signature)
+        value = self._parsed(method, text)
         if signature is None:
             return value
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
+        tree = tags_after(text) if text[-1] in SPACES else None
         try:
-            return read_result(self._definition, self._definition.method(method), value, keeper)
+            return read_result(self._definition, self._definition.method(method), value, keeper, tree)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 
@@ -65,11 +69,12 @@ class TypedRef(ActorRef):
 
     def _encoded(self, method: str, given: Any, turn: Turn | None) -> tuple[Any, str]:
         """Return the JSON value of typed arguments, and the ``tags`` of their header."""
-        definition, before = self._definition.method(method), tags.latest[0]
+        definition = self._definition.method(method).sent
+        before = tags.latest[0]
         is_named = isinstance(given, dict)
         arguments = ((), given) if is_named else (given, {})
         try:
-            if turn is None and self._dropped.unreported:
+            if (received or self._dropped.unreported) and (turn is None or turn.over):
                 given = visiting(self._dropped, definition.encode, *arguments)[is_named]
             elif turn is None or turn.unknown is None:
                 given = definition.encode(*arguments)[is_named]

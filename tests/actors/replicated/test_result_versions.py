@@ -1,5 +1,6 @@
 """A caller never misreads a result that another ``schema_version`` has written, on either kind of node."""
 
+import json
 from dataclasses import dataclass, field
 from decimal import Decimal
 from types import SimpleNamespace
@@ -150,12 +151,8 @@ async def test_list_that_looks_like_a_mark_stays_a_list(old_cluster):
     assert await cluster.actor(Wallet, "ann").echo(Note(), LOOKALIKE) == LOOKALIKE
 
 
-async def test_proxy_that_reads_no_marks_gets_a_kept_result_without_one(actor_cluster, monkeypatch):
-    cluster = await actor_cluster(Wallet)
-    await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250)
-    monkeypatch.setattr(Header, "from_proxy", lambda header, tags: header._replace(tags=tags))
-    monkeypatch.setattr("orbit_net._actors.classes.results._looks_marked", lambda _: False)
-    assert await cluster.actor(Wallet, "ann", idempotency_key="k").deposit(250) == IN_EUROS
+def test_header_of_a_proxy_has_the_item_without_which_a_node_of_0_14_marks_no_result():
+    assert json.loads(Header().from_proxy("null").text())[12:] == ["null", True]
 
 
 def shop(version):

@@ -4,21 +4,25 @@ With ``stored=True``, a converter refuses to encode an object if decoding the re
 example, a dataclass's constructor may round prices, while the program has assigned 1.234 directly to the field
 ``price``. Decoding would call the constructor and give 1.23, so the converter rejects the object. The converters for an
 actor's state use this option.
+
+With ``sent=True``, such an object is accepted, and arrives with 1.23. But an object is rejected if its constructor
+changes it on every reading, as one does that adds the shipping to a field ``total``.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import inspect
+from collections import Counter
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
-from types import MemberDescriptorType, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Final, NotRequired, get_args, get_origin, get_type_hints
+from types import GenericAlias, MemberDescriptorType, UnionType
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self, Union, get_args, get_origin, get_type_hints
 
 import betterproto2
 
-from orbit_net._actors.actor_type import StoredAs, name_of
+from orbit_net._actors.actor_type import StoredAs, name_of, signature_of
 from orbit_net._actors.classes.encoding.attributes import is_kept, shared_attributes
 from orbit_net._actors.classes.encoding.compiled import compiled
 from orbit_net._actors.classes.encoding.conversion import (
@@ -27,6 +31,7 @@ from orbit_net._actors.classes.encoding.conversion import (
     Layout,
     Mismatch,
     checked,
+    is_same,
     unexpected,
     visiting,
     visitor,
@@ -43,6 +48,12 @@ if TYPE_CHECKING:
 
 _MISSING: Final[Any] = dataclasses.MISSING
 _SECOND_OF_ONEOF: Final = "another field of its oneof is set too"
+_CHANGES_EACH_TIME: Final = (
+    "changes it each time, and the receiver would run that constructor again; compute the field from the others, "
+    "or declare it with field(init=False)"
+)
+_QUALIFIERS: Final = frozenset({"Final", "ReadOnly", "Required", "NotRequired"})
+"""By name, because typing_extensions has its own on some versions of Python."""
 
 
 def is_message(kind: Any) -> bool:
@@ -53,19 +64,76 @@ def is_message(kind: Any) -> bool:
 def hints_of(annotated: Any, *, include_extras: bool = False) -> dict[str, Any]:
     """Return the evaluated annotations of a class or function. Raises :class:`ConfigurationError`."""
     try:
-        return get_type_hints(annotated, include_extras=include_extras)
+        hints = get_type_hints(annotated, include_extras=include_extras)
     except (NameError, TypeError, AttributeError) as error:
         raise ConfigurationError(
             f"cannot evaluate the annotations of {annotated.__qualname__}: {error}; "
             "their names must exist at module level, outside 'if TYPE_CHECKING'"
         ) from None
+    if not isinstance(annotated, type):
+        return hints
+    return {name: _with_self(hint, annotated) for name, hint in hints.items()}
+
+
+def _with_self(hint: Any, kind: type) -> Any:
+    """Return an annotation with ``kind`` in place of ``Self``."""
+    if hint is Self:
+        return kind
+    arguments = get_args(hint)
+    replaced = tuple(_with_self(one, kind) for one in arguments)
+    if replaced == arguments:
+        return hint
+    generic: Any = Union if get_origin(hint) is UnionType else get_origin(hint)
+    return generic[replaced if len(replaced) > 1 else replaced[0]]
 
 
 def without_aliases(annotation: Any) -> Any:
-    """Return the annotation behind any ``NewType`` and ``type`` statement."""
-    while hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":
-        annotation = getattr(annotation, "__supertype__", None) or annotation.__value__
+    """Return the type behind any ``NewType``, ``type`` statement, ``Annotated`` and qualifier such as ``Final``.
+
+    A ``Counter`` gets the type of its values. Raises :class:`ConfigurationError` for an alias that contains itself.
+    """
+    annotation = _aliased(annotation)
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is Annotated or _qualifier(annotation):
+        return without_aliases(arguments[0])
+    if origin is Counter and len(arguments) == 1:
+        return GenericAlias(Counter, (arguments[0], int))
     return annotation
+
+
+def _qualifier(hint: Any) -> str | None:
+    name = getattr(get_origin(hint), "_name", None)
+    return name if name in _QUALIFIERS else None
+
+
+def _aliased(annotation: Any) -> Any:
+    """Return the annotation behind any ``NewType`` and ``type`` statement."""
+    if get_origin(annotation) is not None:  # ``Annotated`` has the attributes of its type
+        return annotation
+    if _is_alias(annotation):
+        _check_alias(annotation, ())
+        return _aliased(annotation.__value__)
+    return _aliased(annotation.__supertype__) if hasattr(annotation, "__supertype__") else annotation
+
+
+def _is_alias(annotation: Any) -> bool:
+    return type(annotation).__name__ == "TypeAliasType"
+
+
+def _check_alias(annotation: Any, outer: tuple[Any, ...]) -> None:
+    """Raise :class:`ConfigurationError` for a ``type`` statement that has no value, or that contains itself."""
+    if not _is_alias(annotation):
+        for one in get_args(annotation):
+            _check_alias(one, outer)
+        return
+    name = annotation.__name__
+    if annotation in outer:
+        raise ConfigurationError(f"the type alias {name} contains itself; use a dataclass that contains itself, or Any")
+    try:
+        value = annotation.__value__
+    except NameError as error:
+        raise ConfigurationError(f"cannot evaluate the type alias {name}: {error}") from None
+    _check_alias(value, (*outer, annotation))
 
 
 def stored_names(kind: Any, fields: Iterable[str]) -> dict[str, str]:
@@ -93,6 +161,7 @@ def stored_names(kind: Any, fields: Iterable[str]) -> dict[str, str]:
 
 def _former_names(hint: Any, place: str, *, is_item: bool = False) -> Iterator[str]:
     """Yield the names of ``stored_as`` in an annotation, also inside ``| None`` and ``NotRequired``."""
+    hint = _aliased(hint)
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         for mark in arguments[1:]:
@@ -167,8 +236,11 @@ def _defaults(
     return defaults
 
 
-def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) -> Converter:
-    """Return the converter of a dataclass, given those of its fields."""
+def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool, sent: bool, has_any: bool) -> Converter:
+    """Return the converter of a dataclass, given those of its fields. ``sent`` is for arguments and results.
+
+    With ``has_any``, a part may lack an annotation. Such a part is the same object in the value and in its JSON.
+    """
     declared = dataclasses.fields(kind)
     makers: dict[str, Any] = {
         one.name: partial(deepcopy, one.default) if one.default_factory is _MISSING else one.default_factory
@@ -204,13 +276,25 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool) ->
         return written
 
     def verify(value: Any, written: Any) -> None:
-        copy = decode(written)
-        if not stored:
-            return
+        copy = decode(isolated(written))
+        if stored:
+            check_unchanged(value, copy, "would change it on reading")
+            check_attributes(value, copy)
+        elif sent and not is_same(value, copy):
+            # A constructor that normalises or recomputes a field leaves its own result alone.
+            rewritten = {key: within(segment, write, getattr(copy, name)) for name, key, segment, _, write in writers}
+            check_unchanged(copy, decode(isolated(rewritten)), _CHANGES_EACH_TIME)
+
+    def isolated(written: Any) -> Any:
+        return deepcopy(written) if sent and has_any else written  # the constructor may change a part in place
+
+    def check_unchanged(value: Any, copy: Any, problem: str) -> None:
         for name, _, segment, _, write in writers:
             mine, other = getattr(value, name), getattr(copy, name, _MISSING)
             if mine != other and within(segment, write, mine) != within(segment, write, other):
-                raise Mismatch(f"the constructor of {kind.__name__} would change it on reading", segment)
+                raise Mismatch(f"the constructor of {kind.__name__} {problem}", segment)
+
+    def check_attributes(value: Any, copy: Any) -> None:
         for name in sorted({*(value.__dict__ if has_dict else ()), *shared} - names):
             if not is_kept(value, name, copy):
                 problem = f"it is not a field of {kind.__name__}, so it would not be saved; give it a type annotation"
@@ -249,7 +333,7 @@ def has_own_constructor(kind: Any) -> bool:
         or code is None
         or not code.co_filename.startswith("<string>")  # not generated
         or kind.__new__ is not object.__new__
-        or inspect.signature(kind).parameters.keys() != {one.name for one in fields if one.init}
+        or signature_of(kind).parameters.keys() != {one.name for one in fields if one.init}
         or (kind.__setattr__ is not object.__setattr__ and not kind.__dataclass_params__.frozen)
         or any(inspect.isdatadescriptor(one) and not isinstance(one, MemberDescriptorType) for one in members)
     )
@@ -295,20 +379,34 @@ def of_named_tuple(kind: Any, fields: Mapping[str, Converter]) -> Converter:
     return Converter(encode, decode, layout=layout)
 
 
-def required_keys(kind: Any) -> list[str]:
-    """Return the required keys of a ``TypedDict``. Python's own set ignores ``NotRequired`` in a string annotation."""
-
-    def is_optional(hint: Any) -> bool:
-        origin = get_origin(hint)
-        return origin is NotRequired or (origin is Annotated and is_optional(get_args(hint)[0]))
-
-    hints = hints_of(kind, include_extras=True)
-    return [name for name, hint in hints.items() if name in kind.__required_keys__ and not is_optional(hint)]
+def is_typed_dict(kind: type) -> bool:
+    """Return whether a class is a ``TypedDict``. Python's own test misses those of typing_extensions."""
+    return issubclass(kind, dict) and hasattr(kind, "__required_keys__")
 
 
-def of_typed_dict(kind: Any, fields: Mapping[str, Converter]) -> Converter:
+def required_keys(kind: Any, *, stored: bool = True) -> list[str]:
+    """Return the required keys of a ``TypedDict``. Python's own set ignores the qualifiers in a string annotation.
+
+    A key that only such a string makes ``Required`` is optional if ``stored``: records and schemas have it that way.
+    """
+    required = []
+    for name, hint in hints_of(kind, include_extras=True).items():
+        qualifiers = _qualifiers(hint)
+        is_required = name in kind.__required_keys__ or ("Required" in qualifiers and not stored)
+        if is_required and "NotRequired" not in qualifiers:
+            required.append(name)
+    return required
+
+
+def _qualifiers(hint: Any) -> list[str | None]:
+    is_wrapped = get_origin(hint) is Annotated or _qualifier(hint)
+    return [_qualifier(hint), *_qualifiers(get_args(hint)[0])] if is_wrapped else []
+
+
+def of_typed_dict(kind: Any, fields: Mapping[str, Converter], *, stored: bool) -> Converter:
     """Return the converter of a ``TypedDict``. Its values have no class, so they are never tagged."""
-    layout, required = Layout(kind, ""), required_keys(kind)
+    layout = Layout(kind, "")
+    required = required_keys(kind, stored=stored)
     keys = stored_names(kind, fields)
     read = _object_reader(layout, fields, keys, required)
     writers = {keys[name]: one._replace(decode=one.encode) for name, one in fields.items()}

@@ -5,14 +5,14 @@ Both the sender and the receiver check the values. They are converted by these r
 - The JSON of an object has the name of its class under the key ``"$type"`` in two cases:
   - The JSON could be mistaken for another member of the union, for example because two classes have the same fields.
   - The object is a result that is returned to a proxy.
-- In state, a value keeps its type even if another member could hold an equal value. For example, ``[1]`` in a
+- A value keeps its type even if another member could hold an equal value. For example, ``[1]`` in a
   ``list[float] | list[int]`` stays a list of ``int``.
 - If a value would be read back as something that does not equal it, that is an error.
 - A tuple in a ``list`` field becomes a list. An ``IntEnum`` in an ``int`` or ``Any`` field becomes an ``int``.
 - If the JSON of an object has fields that its class lacks, those unknown fields are kept. But if they come from a
   caller that does not have the actor's class, such as ``orbit-net invoke``, they are an error.
 - A ``defaultdict``, ``Counter`` or ``OrderedDict`` becomes a ``dict``, except in a state field whose
-  ``default_factory`` makes one.
+  ``default_factory`` makes one. The last two also stay what they are if they are annotated as such.
 - The arguments of a reminder normally keep their exact types, because they are stored in the same way as state. But
   some values cannot be stored as state, such as ``{1: 2}`` for a parameter of type ``Any``. If a reminder has such an
   argument, all its arguments are converted as in an ordinary call, and may lose their exact types. For example,
@@ -21,14 +21,15 @@ Both the sender and the receiver check the values. They are converted by these r
   field to the message, in order to keep track of those unknown fields. Such a message does not equal a newly built
   message with the same values.
 - When a dataclass object is received, the receiver rebuilds it, so its constructor and ``__post_init__`` run again.
+  They may normalise or recompute its fields. If they would change it each time, the sender raises an error.
 - A field declared as ``balance: Annotated[int, stored_as("credit")]`` is called ``credit`` in JSON: in state,
   arguments, results, upgrade steps and the ``state`` commands. ``stored_as`` works in a dataclass, ``TypedDict`` or
   ``NamedTuple``, but not for a protobuf field or a parameter.
 - These rules apply only to subclasses of ``Actor``. For other actor classes, annotations are ignored, and the values
   must be JSON values.
 
-In a union, a dictionary key, a boolean or a tuple may have the JSON of an earlier member that can hold an equal value.
-For example, the key ``1`` in a ``dict[Decimal | int, str]`` would become ``Decimal(1)``. In state, that is an error.
+In a union, a boolean or a tuple may have the JSON of an earlier member that can hold an equal value. For example,
+``True`` in a ``Level | bool`` would become the member of that ``IntEnum`` with the value 1. That is an error.
 """
 
 from __future__ import annotations
@@ -40,13 +41,14 @@ from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 Result = TypeVar("Result")
 
-_SCALARS: Final = frozenset({str, int, float, bool, type(None), bytes, Decimal, UUID, date, datetime, time, timedelta})
+_SCALARS: Final = frozenset({str, int, float, bool, type(None), bytes, Decimal, UUID, date, timedelta})
 
 
 class Mismatch(ValueError):
@@ -145,13 +147,20 @@ def unexpected(expected: str, value: Any) -> Mismatch:
     return Mismatch(f"expected {expected}, got {'None' if value is None else type(value).__name__}")
 
 
+def zone_name(value: datetime | time) -> str | None:
+    """Return the name of a time's ``ZoneInfo``, or None if it has none."""
+    return value.tzinfo.key if isinstance(value.tzinfo, ZoneInfo) else None
+
+
 def is_same(one: Any, other: Any) -> bool:
-    """Return whether two values are equal and have the same types at every depth, unlike ``[1]`` and ``[1.0]``."""
+    """Return whether two values are equal and have the same types and zones, unlike ``[1]`` and ``[1.0]``."""
     kind = type(one)
     if kind is not type(other):
         return False
     if kind in _SCALARS or isinstance(one, Enum):
         return bool(one == other)
+    if isinstance(one, (datetime, time)):
+        return one == other and zone_name(one) == zone_name(other)
     if isinstance(one, (list, tuple)):
         kinds = [*map(type, one)]
         if kinds != [*map(type, other)]:

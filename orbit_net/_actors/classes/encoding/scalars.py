@@ -3,23 +3,40 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
+from contextvars import ContextVar
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from math import isfinite
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from orbit_net._actors.classes.encoding import tags
-from orbit_net._actors.classes.encoding.conversion import Converter, Mismatch, checked, visitor, within
+from orbit_net._actors.classes.encoding.conversion import Converter, Mismatch, checked, visitor, within, zone_name
 from orbit_net._base.log.escape import quoted
-from orbit_net._base.strict_json import write_json
+from orbit_net._base.strict_json import LongNumber, write_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+Result = TypeVar("Result")
+
 _LEAVES: Final = frozenset({str, int, bool, NoneType})
+
+_accepts_offsets: Final = ContextVar("orbit_net_accepts_offsets", default=False)
+
+
+def accepting_offsets(read: Callable[..., Result], *arguments: Any) -> Result:
+    """Call ``read``, in which a ``datetime`` takes its UTC offset if this machine lacks its time zone.
+
+    That suits results and scans. An actor would save its state or its argument without the zone.
+    """
+    token = _accepts_offsets.set(True)
+    try:
+        return read(*arguments)
+    finally:
+        _accepts_offsets.reset(token)
 
 
 def _plain(kind: type, convert: Callable[[Any], Any] | None = None) -> Converter:
@@ -46,6 +63,8 @@ def _exact_float(value: float) -> float:
 
 
 def _decimal(value: Any) -> Decimal:
+    if type(value) is LongNumber:
+        value = value.text
     number = Decimal(repr(value) if isinstance(value, float) else value)
     if not number.is_finite():
         raise ValueError
@@ -78,13 +97,14 @@ def _read_decimal(value: Any) -> Any:
 def _exact_seconds(value: timedelta) -> float:
     seconds = value.total_seconds()
     if seconds >= timedelta.max.total_seconds() or timedelta(seconds=seconds) != value:
-        raise Mismatch("the timedelta is too long to be stored to the microsecond")
+        raise Mismatch("the timedelta is too long to be kept to the microsecond")
     return seconds
 
 
 def _write_time(value: datetime | time) -> Any:
-    text, zone = datetime.isoformat(value) if isinstance(value, datetime) else time.isoformat(value), value.tzinfo
-    return tags.tagged(text, zone.key) if isinstance(zone, ZoneInfo) and zone.key else text
+    text = datetime.isoformat(value) if isinstance(value, datetime) else time.isoformat(value)
+    zone = zone_name(value)
+    return tags.tagged(text, zone) if zone else text
 
 
 def _write_exact_time(value: time) -> Any:
@@ -94,23 +114,30 @@ def _write_exact_time(value: time) -> Any:
     return written
 
 
-def _zone_of(text: str) -> ZoneInfo | None:
+def _zone_of(text: str, value: datetime | time) -> ZoneInfo | None:
     key = tags.tag_of(text)
+    if key is None or tags.member_of(text):
+        return None
     try:
-        return None if key is None else ZoneInfo(key)
+        return ZoneInfo(key)
     except (LookupError, ValueError, OSError):
-        raise Mismatch(f"this node does not have the time zone {quoted(key)}; install the package tzdata") from None
+        if value.tzinfo is not None and _accepts_offsets.get():
+            return None
+        raise Mismatch(f"this machine does not have the time zone {quoted(key)}; install the package tzdata") from None
 
 
 def _read_time(text: str) -> time:
-    value, zone = time.fromisoformat(text), _zone_of(text)
+    value = time.fromisoformat(text)
+    zone = _zone_of(text, value)
     return value if zone is None else value.replace(tzinfo=zone)
 
 
 def _read_datetime(text: str) -> datetime:
     value = datetime.fromisoformat(text)
-    if type(text) is str or value.tzinfo is None or (zone := _zone_of(text)) is None:
+    if type(text) is str or (zone := _zone_of(text, value)) is None:
         return value
+    if value.tzinfo is None:  # an operator has given a wall time
+        return value.replace(tzinfo=zone)
     for fold in (0, 1):  # not astimezone, which moves a time that the clocks skip
         if (local := value.replace(tzinfo=zone, fold=fold)).utcoffset() == value.utcoffset():
             return local
@@ -178,13 +205,18 @@ SCALARS: Final[Mapping[Any, Converter]] = {
     time: _text(time, _write_time, _read_time),
     timedelta: Converter(checked("timedelta", (timedelta,), timedelta.total_seconds), _read_seconds),
 }
-"""By annotation, for arguments and results."""
+"""By annotation."""
 
-STORED_SCALARS: Final[Mapping[Any, Converter]] = {
+SENT_SCALARS: Final[Mapping[Any, Converter]] = {
     **SCALARS,
-    **dict.fromkeys((Any, object), Converter(_exact_json, _same)),
-    float: Converter(_floats(_exact_float), _floats(_exact_float)),
     time: _text(time, _write_exact_time, _read_time),
     timedelta: Converter(checked("timedelta", (timedelta,), _exact_seconds), _read_seconds),
+}
+"""For arguments and results: these reject a time that would be read as another."""
+
+STORED_SCALARS: Final[Mapping[Any, Converter]] = {
+    **SENT_SCALARS,
+    **dict.fromkeys((Any, object), Converter(_exact_json, _same)),
+    float: Converter(_floats(_exact_float), _floats(_exact_float)),
 }
 """For state: these reject a value that would be read as another."""

@@ -11,8 +11,8 @@ the tag ``Card`` or ``Cash``. A tag is one of these strings:
 In memory, a tagged value is an instance of a subclass of ``dict``, ``list``, ``str``, ``int`` or ``float``, with the
 attribute ``tag``. A tuple needs no such subclass, because its Python type already shows that it is a tuple.
 
-In a stored record or an invocation's header, the tags are kept *beside* the value, so a reader that does not know tags
-can ignore them. They form a tree with the same shape as the value:
+In a record, an invocation's header or a result, the tags are kept *beside* the value, so a reader that does not know
+tags can ignore them. They form a tree with the same shape as the value:
 
 ========================================= ===============================================================
 Tree                                      Meaning
@@ -22,6 +22,7 @@ Tree                                      Meaning
 ``{".payment": "Card"}``                  the value's field ``payment`` has the tag
 ``{"is": "Order", ".payment": "Card"}``   in addition, the value itself has the tag ``Order``
 ``{"is": "tuple", "items": ["Card"]}``    the list itself has the tag ``tuple``, and its item has ``Card``
+``{"keys": {"1": ["as int"]}}``           the dictionary's key ``1`` has a tree; see :class:`TaggedKey`
 ========================================= ===============================================================
 
 Trees nest: the entry for a field or an item can be any of these forms. For example, ``{".payments": ["Card", null]}``
@@ -38,6 +39,8 @@ INLINE: Final = "$type"
 """The field that names the class inside an object, where another member of its union has the same fields."""
 MEMBER: Final = "as "
 """The prefix of a tag that names a union member by its annotation. It is never written into an object."""
+KEYS: Final = "keys"
+"""The entry of a tree that has the trees of a dictionary's keys."""
 _TUPLE: Final = "tuple"
 
 
@@ -63,6 +66,15 @@ class TaggedDict(dict[str, Any]):
         merged = self.copy()
         merged.update(other)
         return merged
+
+
+class TaggedKey(str):
+    """The key of a dictionary, with the ``tree`` of the tags without which it would lose its type or time zone.
+
+    If the key is the text of a JSON value, such as an array, ``tree`` is a list whose one item is that value's tree.
+    """
+
+    tree: Any
 
 
 class _List(list[Any]):
@@ -100,6 +112,19 @@ def tagged(value: Any, tag: str) -> Any:
     return value
 
 
+def tagged_key(text: str, tree: Any) -> TaggedKey:
+    """Return the key of a dictionary with a tree of tags."""
+    key = TaggedKey(text)
+    key.tree = tree
+    latest[0] = object()
+    return key
+
+
+def key_tags(value: dict[str, Any]) -> dict[str, Any]:
+    """Return the tree of each key that has one."""
+    return {name: name.tree for name in value if isinstance(name, TaggedKey)}
+
+
 def tag_of(value: Any) -> str | None:
     """Return the tag of a JSON value, or None."""
     if isinstance(value, dict) and type(inline := value.get(INLINE)) is str:
@@ -117,6 +142,8 @@ def tags_of(value: Any, tuples: bool = True) -> Any:
     tag = value.tag if type(value) in UNTAGGED else None
     inside: Any = None
     if isinstance(value, dict):
+        if TaggedKey in map(type, value):
+            inside = {KEYS: key_tags(value)}
         for name, one in value.items():
             if type(one) not in _LEAVES and (node := tags_of(one, tuples)) is not None:
                 inside = inside or {}
@@ -138,6 +165,8 @@ def with_tags(value: Any, tree: Any) -> Any:
             for name, node in tree.items():
                 if name[:1] == "." and name[1:] in value:
                     value[name[1:]] = with_tags(value[name[1:]], node)
+            if isinstance(keys := tree.get(KEYS), dict):
+                value = {tagged_key(name, keys[name]) if name in keys else name: one for name, one in value.items()}
     if isinstance(items, list) and isinstance(value, list) and len(items) == len(value):
         value = [one if node is None else with_tags(one, node) for one, node in zip(value, items, strict=True)]
     if not isinstance(tag, str):
@@ -159,8 +188,14 @@ def is_reshaped(value: Any) -> bool:
 
 
 def inlined(value: Any) -> Any:
-    """Return a copy of a JSON value in which each tagged object names its class."""
+    """Return a copy of a JSON value in which each tagged object names its class. The other tags stay tags."""
+    copied: Any
     if isinstance(value, dict):
-        fields = {name: inlined(one) for name, one in value.items()}
-        return {INLINE: tag_of(value), **fields} if isinstance(value, TaggedDict) and not member_of(value) else fields
-    return [inlined(one) for one in value] if isinstance(value, (list, tuple)) else value
+        copied = {name: inlined(one) for name, one in value.items()}
+        if isinstance(value, TaggedDict) and not member_of(value):
+            return {INLINE: tag_of(value), **copied}
+    elif isinstance(value, (list, tuple)):
+        copied = [inlined(one) for one in value]
+    else:
+        return value
+    return tagged(copied, value.tag) if type(value) in UNTAGGED else copied

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from contextlib import suppress
+from datetime import datetime
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
@@ -63,14 +64,16 @@ class UnionConverter:
     """Converts the values of two or more ``members``, whose classes write tags. ``stored`` is for state.
 
     With ``exact``, a value of another member is tagged with that member's label if it would otherwise be read as an
-    equal value of another type. One that would be read as a different value is rejected, since earlier releases read
-    the same records without these tags.
+    equal value of another type. One that would be read as a different value is rejected, since a reader may get no
+    tags. ``sent`` does the same for the values that a converter without options accepts, and rejects all others: the
+    receiver needs that converter for the digest of an idempotency key.
     """
 
     def __init__(
-        self, members: Sequence[Converter], labels: Sequence[str], names: str, *, stored: bool, exact: bool
+        self, members: Sequence[Converter], labels: Sequence[str], names: str, *, stored: bool, exact: bool, sent: bool
     ) -> None:
         self._members = members
+        self._sent = sent
         self._exact = exact
         self._tags = [MEMBER + label for label in labels]
         self._plain = {one.plain for one in takewhile(_reads_no_other_scalar, members)} - {None}
@@ -90,14 +93,19 @@ class UnionConverter:
     def encode(self, value: Any) -> Any:
         """Return the JSON of a value."""
         member = self._by_kind.get(type(value))
+        if member is None and type(value) in self._plain:
+            return value
         if member is None and self._exact:
-            return value if type(value) in self._plain else self._encode_exactly(value)
+            return self._encode_exactly(value)
         written = self._encode_first(value) if member is None else member.encode(value)
         layout = None if member is None else member.layout
         if layout is None or layout.name not in self._by_name or tag_of(written) is None:
-            read = self._read(written if self._stored else _untagged(written))
+            # Without its zone, a time in the hour that the clocks repeat equals no other.
+            read = self._read(written if self._stored or isinstance(value, datetime) else _untagged(written))
             if not (read == value or is_same(read, value)):
                 raise self._misread(value)
+            if self._sent and member is None and not is_same(read, value):
+                return self._encode_exactly(value)
         elif layout.kind in self._contested and not self._reads_as_class(_untagged(written), layout.kind):
             # Readers that get no tags must not take it for the other member.
             if isinstance(written, dict):
@@ -120,14 +128,14 @@ class UnionConverter:
 
     def _encode_exactly(self, value: Any) -> Any:
         """Write a value as the member that has its types, or else as the first one that converts it to an equal one."""
-        written = _as_stored(self._encode_first, value)
+        written = self._as_read(self._encode_first, value)
         read = self._read(written)
         if (type(read) is type(value) and not self._has_rivals and read == value) or is_same(read, value):
             return written
         first, is_equal, equal = written, read == value, []
         for member, tag in zip(self._members, self._tags, strict=True):
             with suppress(Mismatch):
-                written = _as_stored(member.encode, value)
+                written = self._as_read(member.encode, value)
                 meant = visiting(IGNORE_UNKNOWN, member.decode, written)
                 if is_same(meant, value):
                     equal = [(written, meant, tag)]
@@ -144,6 +152,14 @@ class UnionConverter:
                 raise type_change(value, self._read(first), self._names)
             return first
         raise self._misread(value)
+
+    def _as_read(self, encode: Callable[[Any], Any], value: Any) -> Any:
+        """Return a value's JSON as it will be read. ``Any`` leaves an instance of a subclass in it."""
+        before = tags.latest[0]
+        written = encode(value)
+        if self._exact and tags.latest[0] is before:  # an exact converter notes such an instance
+            return written
+        return tags.with_tags(_untagged(written), tags.tags_of(written, tuples=self._exact))
 
     def _misread(self, value: Any) -> Mismatch:
         return Mismatch(f"the {type(value).__name__} would be read as another member of {self._names}")
@@ -283,13 +299,6 @@ def _may_read(reader: Converter, writer: Converter) -> bool:
     if mine is None or other is None or mine.fields is None or other.fields is None:
         return True
     return issubclass(other.kind, tuple) or set(other.fields) <= set(mine.fields)
-
-
-def _as_stored(encode: Callable[[Any], Any], value: Any) -> Any:
-    """Return a value's JSON as it will be read. ``Any`` leaves an instance of a subclass in it, and notes that."""
-    before = tags.latest[0]
-    written = encode(value)
-    return written if tags.latest[0] is before else tags.with_tags(_untagged(written), tags.tags_of(written))
 
 
 def _untagged(written: Any) -> Any:

@@ -21,8 +21,9 @@ What old code does with an object decides what happens to its unknown fields:
   ``target.Clear()`` drop the unknown fields that ``target`` had before.
 - Copies a ``TypedDict``: As for a constructor. Change a ``TypedDict`` in place.
 - Passes or returns it to another ``Actor``: They go with the object.
-- Reads it in a client, or in an actor whose class does not derive from ``Actor``, and sends it back: They are lost, and
-  the caller's proxy logs a warning. Upgrade such callers first.
+- Reads it in a client, or in an actor whose class does not derive from ``Actor``, and sends it back: They go with the
+  object and its copies, if its class allows weak references. A dataclass with slots, a ``NamedTuple``, a ``TypedDict``
+  and a message of Google's library lose them, and the caller's proxy logs a warning. Upgrade such callers first.
 - Removes it: They are dropped.
 - Assigns a newly built object to ``self.state``: The state's top-level unknown fields pass to the new object. Nested
   objects follow the rules above.
@@ -49,6 +50,7 @@ Arguments can gain fields during a rolling upgrade too:
 from __future__ import annotations
 
 import logging
+import weakref
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -201,10 +203,41 @@ class UnknownFields(Visitor):
         return written, {name for kept in lost for name in kept.names()}
 
 
-class DroppedFields(Visitor):
-    """The classes whose unknown fields were dropped from results, because no turn was there to keep them.
+class _Received(NamedTuple):
+    owner: weakref.ref[Any]
+    """Removes the entry when the object is collected."""
+    fields: Any
 
-    That is harmless until the caller sends such an object back.
+
+received: Final[dict[int, _Received]] = {}
+"""The unknown fields of the live objects that this process has read outside a turn, by the identity of the object."""
+
+
+def _received_with(owner: Any) -> Any:
+    """Return the unknown fields of an object in :data:`received`, or None."""
+    kept = received.get(id(owner))
+    return kept.fields if kept is not None and kept.owner() is owner else None  # PyPy may remove an entry late
+
+
+def _keep_weakly(owner: Any, fields: Any) -> bool:
+    """Keep the unknown fields of an object for as long as it lives. Return whether its class allows that."""
+    if is_google(owner):  # its library copies it into a parent, and overwrites it in place
+        return False
+    identity = id(owner)
+    remove = received.pop  # bound now, because the module's names may be gone when the process exits
+    try:
+        received[identity] = _Received(weakref.ref(owner, lambda _: remove(identity, None)), fields)
+    except TypeError:
+        return False
+    track_copies(type(owner), _on_copy)
+    return True
+
+
+class DroppedFields(Visitor):
+    """Handles the unknown fields of results and scans where no turn keeps them, and reports those that it drops.
+
+    They stay in :data:`received` if possible. Dropping them is harmless until the caller sends such an object back.
+    That call is not refused, because a caller cannot distinguish a removed field from a newer one.
     """
 
     __slots__ = ("_seen", "unreported")
@@ -214,13 +247,21 @@ class DroppedFields(Visitor):
         self.unreported: set[type] = set()
 
     def decoded(self, layout: Layout, value: Any, unknown: Any) -> None:
-        """Record the class of an object that has unknown fields."""
-        if unknown is not None and layout.kind not in self._seen:
-            self._seen.add(layout.kind)
-            self.unreported.add(layout.kind)
+        """Keep the unknown fields of an object, or else record its class."""
+        if unknown is None:
+            return
+        owners = unknown_fields(value, unknown) if isinstance(unknown, Parsed) else [(value, unknown)]
+        for owner, fields in owners:
+            if not _keep_weakly(owner, fields) and layout.kind not in self._seen:
+                self._seen.add(layout.kind)
+                self.unreported.add(layout.kind)
 
     def encoded(self, layout: Layout, value: Any, written: Any) -> None:
-        """Log the first argument of each such class."""
+        """Add the unknown fields to an argument's JSON. Log the first argument of each class that has lost some."""
+        is_message = layout.fields is None and not isinstance(value, dict)
+        for owner, part in messages_in(value, written) if is_message else [(value, written)]:
+            if (fields := _received_with(owner)) is not None:
+                _restore(part, fields)
         if layout.kind in self.unreported:
             self.unreported.remove(layout.kind)
             text = (
@@ -231,6 +272,9 @@ class DroppedFields(Visitor):
 
 
 def _on_copy(original: Any, copy: Any) -> None:
+    fields = _received_with(original)
+    if fields is not None and type(copy) is type(original) and _received_with(copy) is None:
+        _keep_weakly(copy, fields)
     # During a conversion, a constructor may copy its fields.
     unknown = visitor.get() or getattr(calling.get(), "unknown", None)
     if isinstance(unknown, UnknownFields):

@@ -9,18 +9,20 @@ from __future__ import annotations
 import collections.abc
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
 from datetime import time
 from decimal import Decimal
 from enum import Enum
-from functools import cache
+from functools import cache, partial
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin, is_typeddict
+from typing import TYPE_CHECKING, Any, Final, Literal, Union, get_args, get_origin
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.classes.encoding.classes import (
     has_own_constructor,
     hints_of,
     is_message,
+    is_typed_dict,
     of_dataclass,
     of_message,
     of_named_tuple,
@@ -41,14 +43,14 @@ from orbit_net._actors.classes.encoding.conversion import (
     visitor,
     within,
 )
-from orbit_net._actors.classes.encoding.scalars import SCALARS, STORED_SCALARS
-from orbit_net._actors.classes.encoding.tags import UNTAGGED, tag_of, tagged
+from orbit_net._actors.classes.encoding.scalars import SCALARS, SENT_SCALARS, STORED_SCALARS
+from orbit_net._actors.classes.encoding.tags import UNTAGGED, TaggedKey, tag_of, tagged, tagged_key, tags_of, with_tags
 from orbit_net._actors.classes.encoding.unions import UnionConverter, type_change
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
 
 _COLLECTIONS: Final[Mapping[Any, type]] = {
@@ -61,7 +63,13 @@ _COLLECTIONS: Final[Mapping[Any, type]] = {
     collections.abc.Set: frozenset,
     collections.abc.MutableSet: set,
 }
-_MAPPINGS: Final = (dict, collections.abc.Mapping, collections.abc.MutableMapping)
+_MAPPINGS: Final[Mapping[Any, type]] = {
+    dict: dict,
+    Counter: Counter,
+    OrderedDict: OrderedDict,
+    collections.abc.Mapping: dict,
+    collections.abc.MutableMapping: dict,
+}
 _LOSSY: Final = {deque: "list", defaultdict: "dict"}
 """Containers with settings that an annotation does not give, and their replacements."""
 
@@ -71,17 +79,25 @@ class Converters:
 
     With ``exact``, writing rejects a value that would be read as another value or type than its annotation says, and
     the result is for a converter without options. ``stored`` is for state, and also checks attributes and constructors.
+    ``sent`` is for arguments and results. It is like ``exact``, but converts an ``int`` for a ``float``, and a value
+    without an annotation, as JSON does.
+
+    Without options, the JSON goes into the digests of idempotency keys, so it must stay the same in later releases.
     """
 
-    def __init__(self, *, stored: bool = False, exact: bool = False) -> None:
+    def __init__(self, *, stored: bool = False, exact: bool = False, sent: bool = False) -> None:
         self._stored = stored
         self._exact = exact or stored
-        self._scalars = STORED_SCALARS if self._exact else SCALARS
+        self._sent = sent or exact
+        self._scalars = SCALARS
+        if self._exact:
+            self._scalars = STORED_SCALARS
+        elif sent:
+            self._scalars = SENT_SCALARS
         self._classes: dict[type, Converter] = {}
         self._unfinished: set[type] = set()
+        self._has_any = False
         self.has_decimals = False
-        self.has_tagged_classes = False
-        """Whether any annotation so far had a class in a union."""
         self.is_unbounded = False
         """Whether the nesting of a value is not limited by the annotations so far."""
 
@@ -101,6 +117,7 @@ class Converters:
         annotation = without_aliases(annotation)
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
         self.is_unbounded |= origin in (Any, object) or origin in self._unfinished or is_message(origin)
+        self._has_any |= origin in (Any, object)
         self.has_decimals |= origin is Decimal
         if origin in self._scalars:
             return self._scalars[origin]
@@ -114,10 +131,9 @@ class Converters:
             return _collection(_COLLECTIONS[origin], self.of(arguments[0] if arguments else Any, in_union=in_union))
         if origin in _MAPPINGS:
             key, value = arguments or (str, Any)
-            has_rivals = self._exact and _has_union(key)
-            return _mapping(
-                self.of(str if key is Any else key), self.of(value, in_union=in_union), has_rivals=has_rivals
-            )
+            keys = self.of(str if key is Any else key)
+            has_rivals = (self._exact or self._sent) and _has_union(key)
+            return _mapping(_MAPPINGS[origin], keys, self.of(value, in_union=in_union), has_rivals=has_rivals)
         if origin in _LOSSY or arguments or not isinstance(origin, type):
             raise _unsupported(annotation)
         known = self._classes
@@ -128,7 +144,6 @@ class Converters:
             self._unfinished.add(origin)
             known[origin] = self._class(origin)
             self._unfinished.remove(origin)
-        self.has_tagged_classes |= in_union and known[origin].layout is not None
         return _tagging(known[origin]) if in_union else known[origin]
 
     def _class(self, kind: Any) -> Converter:
@@ -140,8 +155,9 @@ class Converters:
             return Converter(checked(name, (kind,), lambda member: member.value), checked(name, values, kind, None))
         if is_message(kind):
             return of_message(kind, stored=self._stored)
-        if is_typeddict(kind):
-            return of_typed_dict(kind, {field: self.of(hint) for field, hint in hints_of(kind).items()})
+        if is_typed_dict(kind):
+            fields = {field: self.of(hint) for field, hint in hints_of(kind).items()}
+            return of_typed_dict(kind, fields, stored=self._stored)
         names = _field_names(kind)
         if names is None:
             raise _unsupported(kind)
@@ -150,7 +166,7 @@ class Converters:
         if dataclasses.is_dataclass(kind):
             for one in dataclasses.fields(kind) if self._stored else ():
                 fields[one.name] = _like_default(fields[one.name], one.default_factory)
-            return of_dataclass(kind, fields, stored=self._stored)
+            return of_dataclass(kind, fields, stored=self._stored, sent=self._sent, has_any=self._has_any)
         return of_named_tuple(kind, fields)
 
     def _union(self, members: tuple[Any, ...], *, in_union: bool) -> Converter:
@@ -162,7 +178,8 @@ class Converters:
         encode, decode, plain, _ = others[0]
         if len(others) > 1:
             names = " | ".join(getattr(member, "__name__", str(member)) for member in members)
-            union = UnionConverter(others, [*map(_label, kinds)], names, stored=self._stored, exact=self._exact)
+            labels = [*map(_label, kinds)]
+            union = UnionConverter(others, labels, names, stored=self._stored, exact=self._exact, sent=self._sent)
             encode, decode = union.encode, union.decode
         if NoneType not in members:
             return Converter(encode, decode, plain)
@@ -243,18 +260,24 @@ def _unsupported(annotation: Any) -> ConfigurationError:
     return ConfigurationError(f"the type {annotation!r} cannot be converted to JSON; use {advice}")
 
 
-def _literal(values: tuple[Any, ...]) -> Converter:
+def _literal(members: tuple[Any, ...]) -> Converter:
+    values = [one.value if isinstance(one, Enum) else one for one in members]
     if not all(type(one) in (str, int, bool, NoneType) for one in values):
-        raise ConfigurationError(f"the values of Literal{list(values)} must be strings, integers, booleans or None")
+        raise ConfigurationError(
+            f"the values of Literal{list(members)} must be strings, integers, booleans, None or enum members with these"
+        )
+    if len({(type(one), one) for one in values}) < len(values):
+        raise ConfigurationError(f"two values of Literal{list(members)} have the same JSON")
 
-    def check(value: Any) -> Any:
+    def convert(sources: Sequence[Any], targets: Sequence[Any], value: Any) -> Any:
         if type(value) in UNTAGGED:
             value = UNTAGGED[type(value)](value)
-        if not any(type(value) is type(one) and value == one for one in values):
-            raise Mismatch(f"expected one of {', '.join(map(repr, values))}")
-        return value
+        for source, target in zip(sources, targets, strict=True):
+            if type(value) is type(source) and value == source:
+                return target
+        raise Mismatch(f"expected one of {', '.join(map(repr, sources))}")
 
-    return Converter(check, check)
+    return Converter(partial(convert, members, values), partial(convert, values, members))
 
 
 def _items(convert: Callable[[Any], Any], plain: type | None, values: Any) -> list[Any]:
@@ -310,13 +333,18 @@ def _fixed(items: list[Converter]) -> Converter:
     return Converter(lambda value: convert(0, value), lambda value: tuple(convert(1, value)))
 
 
-def _mapping(key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
-    """A key that is not a string in JSON is written as its JSON text. ``has_rivals`` is for saved keys with a union."""
+def _mapping(kind: type, key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
+    """A key that is not a string in JSON is written as its JSON text. ``has_rivals`` is for keys with a union."""
     plain_key, plain = str if key.plain is str else None, item.plain
 
     def read_key(text: str) -> Any:
         if key is SCALARS[int] and text.isascii() and text.isdigit() and len(text) < 20:
             return int(text)
+        if type(text) is TaggedKey:
+            if isinstance(text.tree, list):
+                with suppress(ValueError):  # the annotation has changed since
+                    return key.decode(with_tags([read_json(text)], text.tree)[0])
+            text = with_tags(str(text), text.tree)
         try:
             return key.decode(text)
         except Mismatch as error:
@@ -336,9 +364,14 @@ def _mapping(key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
         if isinstance(value, time) and tag_of(written) is not None:
             raise Mismatch("the time would lose its time zone as a key")
         # Not "text is value": on PyPy, the plain copy of a tagged string is identical with the original.
-        read = value if type(written) is str and written is value else read_key(text)
+        if type(written) is str and written is value:
+            return text
+        read = read_key(text)
         if read != value:
             raise Mismatch(f"the {type(value).__name__} would be read as another key")
+        if type(written) is not str and (tree := tags_of(written, tuples=False)) and not is_same(read, value):
+            text = tagged_key(text, tree if isinstance(written, str) else [tree])
+            read = read_key(text)
         # An int for a float is converted on purpose, which decoding its JSON value shows.
         if has_rivals and not is_same(read, value) and is_same(visiting(IGNORE_UNKNOWN, key.decode, written), value):
             raise type_change(value, read, "the key's union")
@@ -355,4 +388,6 @@ def _mapping(key: Converter, item: Converter, *, has_rivals: bool) -> Converter:
         }
         return _distinct(made, given)
 
-    return Converter(lambda one: convert(write_key, item.encode, one), lambda one: convert(read_key, item.decode, one))
+    encode = partial(convert, write_key, item.encode)
+    decode = partial(convert, read_key, item.decode)
+    return Converter(encode, decode if kind is dict else lambda given: kind(decode(given)))

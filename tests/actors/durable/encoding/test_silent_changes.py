@@ -92,7 +92,7 @@ def desk_of(invoice):
 
 @pytest.mark.anyio
 async def test_client_that_has_dropped_unknown_fields_is_warned_when_it_sends_the_object_back(actor_cluster, caplog):
-    old = make_dataclass("Invoice", [("number", int, 1)])
+    old = make_dataclass("Invoice", [("number", int, 1)], slots=True)  # takes no weak reference
     new = make_dataclass("Invoice", [("number", int, 1), ("paid", bool, True)])
     desk = (await actor_cluster(desk_of(new))).actor(desk_of(old), "a")
     await desk.put([old()])

@@ -121,8 +121,6 @@ async def coroutine(data): ...
         ({"schema_version": 2, "upgrade_steps": [dict]}, "must map versions to functions"),
         ({"schema_version": 2, "upgrade_steps": {1: coroutine}}, "must be a plain function"),
         ({"schema_version": 2, "upgrade_steps": {1: classmethod(max)}}, "must be a plain function"),
-        ({"schema_version": 2, "upgrade_state": classmethod(max)}, "defines upgrade_state.*upgrade_steps = "),
-        ({"upgrade_state": classmethod(max)}, "defines upgrade_state"),
     ],
 )
 async def test_class_without_one_function_for_each_version_is_refused(actor_cluster, members, error):
