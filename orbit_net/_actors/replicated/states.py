@@ -62,7 +62,11 @@ class _ClassRows:
     def record_text(self, text: str) -> str:
         if REMINDERS not in text:
             return text
-        return write_unicode_json({name: value for name, value in read_own_json(text).items() if name != "reminders"})
+        record = read_own_json(text)
+        record.pop("reminders", None)
+        if record.get("state") is None:  # the empty section distinguishes it from a participant whose state is null
+            record["reminders"] = {}
+        return write_unicode_json(record)
 
 
 class Scan:
