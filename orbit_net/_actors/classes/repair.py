@@ -14,6 +14,7 @@ repair waits until ``actors.max_turn`` cancels that method.
   nested objects and protobuf messages, it only prints the values at risk, so edit the whole output of ``show --json``.
 - ``put`` rejects a field that the class does not have. The exception is a field that the stored state already has with
   the same value, as it may after a rollback.
+- ``put`` rejects a document that has a stored time without its time zone.
 - To copy one actor's state to another actor, remove ``id`` from the document before you ``put`` it.
 - A repair keeps the actor's stored idempotency keys, so a repeated call is still recognised.
 - ``put`` and ``delete`` discard damaged data in the actor's record, and report what they have discarded. That may be
@@ -29,9 +30,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from grpclib.const import Status
 
 from orbit_net._actors.classes.encoding.conversion import Mismatch
+from orbit_net._actors.classes.encoding.tags import with_tags
 from orbit_net._actors.classes.records.archive import fitted, state_size
 from orbit_net._actors.classes.records.document import FORMAT
-from orbit_net._actors.classes.records.editable import validated
+from orbit_net._actors.classes.records.editable import check_zones, validated
 from orbit_net._actors.classes.records.inspection import REMINDER, STATE, read_parts, reminder_part
 from orbit_net._actors.classes.records.receipts import read_receipts
 from orbit_net._actors.classes.schema.guard import cause_of
@@ -141,7 +143,7 @@ def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, a
     """Return the parts after a repair. Of the unreadable ones, only those remain that it was not meant to remove."""
     state, reminders, _, unreadable = parts
     if repair.action == "put":
-        state = _new_state(repair, definition, state.get("state"), actor)
+        state = _new_state(repair, definition, state, actor)
         removed = {STATE}
     elif repair.action == "delete":
         if deleted := read_receipts(parts.receipts).of_deleted_state().deleted:
@@ -173,13 +175,14 @@ def _migrated(parts: Parts, definition: ActorDefinition | None) -> dict[str, Any
         raise _Rejected(Status.FAILED_PRECONDITION, str(error)) from None
 
 
-def _new_state(repair: Repair, definition: ActorDefinition | None, stored: Any, actor: str) -> dict[str, Any]:
-    """Return the fields of a record for the validated state of a put."""
+def _new_state(repair: Repair, definition: ActorDefinition | None, old: dict[str, Any], actor: str) -> dict[str, Any]:
+    """Return the fields of a record for the validated state of a put, which replace the ``old`` ones."""
+    stored = old.get("state")
     if definition is None or not definition.stateful:
         reason = "no node hosts its type as an Actor with state, so the new state cannot be validated"
         raise _Rejected(Status.FAILED_PRECONDITION, reason)
     try:
-        edited = read_json(repair.argument)
+        edited = read_json(repair.argument, keep_digits=True)
     except ValueError as error:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the new state is not valid JSON: {error}") from None
     if edited is None:  # as shown for an actor that has only reminders
@@ -188,6 +191,7 @@ def _new_state(repair: Repair, definition: ActorDefinition | None, stored: Any, 
         return {"schema": definition.version, "state": None}
     try:
         text, tags, *_ = validated(definition, edited, repair.schema or definition.version, stored)
+        check_zones(with_tags(stored, old.get("tags")), with_tags(read_own_json(text), read_own_json(tags or "null")))
     except Mismatch as error:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the new state is invalid: {error}") from None
     except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything

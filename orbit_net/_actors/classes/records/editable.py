@@ -8,16 +8,28 @@ each value carries its own tag:
 - Any other tagged value is wrapped: ``{"$type": tag, "$value": value}``.
 - An object that has a field ``$value`` of its own would look like such a wrapper. So it is wrapped too, as
   ``{"$value": object}``.
+- A dictionary whose keys have tags is wrapped as ``{"$keys": {key: tag}, "$value": dictionary}``.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._actors.classes.encoding.attributes import Derived
 from orbit_net._actors.classes.encoding.conversion import Mismatch, within
-from orbit_net._actors.classes.encoding.state import StoredState, stored_json
-from orbit_net._actors.classes.encoding.tags import INLINE, TaggedDict, member_of, tag_of, tags_of, with_tags
+from orbit_net._actors.classes.encoding.state import stored_json
+from orbit_net._actors.classes.encoding.tags import (
+    INLINE,
+    KEYS,
+    MEMBER,
+    TaggedDict,
+    TaggedKey,
+    key_tags,
+    member_of,
+    tag_of,
+    tags_of,
+    with_tags,
+)
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._base.strict_json import read_own_json, write_json
 
@@ -25,19 +37,24 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._actors.classes.definition import ActorDefinition
+    from orbit_net._actors.classes.encoding.state import StoredState
 
 _VALUE: Final = "$value"
+_KEYS: Final = "$keys"
 
 
 def to_editable(value: Any) -> Any:
     """Return the editable form of a JSON value with tags."""
     if isinstance(value, dict):
         fields = {name: to_editable(one) for name, one in value.items()}
+        wrapper: dict[str, Any] = {}
         if member := member_of(value):
-            return {INLINE: member, _VALUE: fields}
-        if isinstance(value, TaggedDict):
+            wrapper[INLINE] = member
+        elif isinstance(value, TaggedDict):
             fields = {INLINE: value.tag, **fields}
-        return {_VALUE: fields} if _VALUE in fields else fields
+        if keys := key_tags(value):
+            wrapper[_KEYS] = keys
+        return {**wrapper, _VALUE: fields} if wrapper or _VALUE in fields else fields
     plain = [to_editable(one) for one in value] if isinstance(value, (list, tuple)) else value
     tag = tags_of(()) if isinstance(value, tuple) else tag_of(value)
     return plain if tag is None else {INLINE: tag, _VALUE: plain}
@@ -45,14 +62,17 @@ def to_editable(value: Any) -> Any:
 
 def from_editable(value: Any) -> Any:
     """Invert :func:`to_editable`, but leave ``$type`` in objects, where decoding accepts it."""
-    tag = None
-    if isinstance(value, dict) and _VALUE in value and value.keys() <= {INLINE, _VALUE}:
-        tag, value = value.get(INLINE), value[_VALUE]
+    tree: dict[str, Any] = {}
+    if isinstance(value, dict) and _VALUE in value and value.keys() <= {INLINE, _KEYS, _VALUE}:
+        tree = {"is": value.get(INLINE), KEYS: value.get(_KEYS)}
+        value = value[_VALUE]
     if isinstance(value, dict):
+        if isinstance(keys := tree.get(KEYS), dict) and not keys.keys() <= value.keys():
+            raise Mismatch(f'"{_KEYS}" has a key that its "{_VALUE}" lacks; change or remove a key in both', "state")
         value = {name: from_editable(one) for name, one in value.items()}
     elif isinstance(value, list):
         value = [from_editable(one) for one in value]
-    return with_tags(value, tag)
+    return with_tags(value, tree)
 
 
 def validated(definition: ActorDefinition, edited: Any, version: int, stored: Any) -> StoredState:
@@ -70,9 +90,10 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
     data = definition.upgraded_json(from_editable(edited), version)
     if version < definition.version:
         definition.state.completed(data)  # only this sees which values a step has rebuilt
-    codec, unknown, tree = definition.state, UnknownFields(), tags_of(data)
-    given = StoredState(within("state", stored_json, data), "" if tree is None else write_json(tree))
-    state = codec.read(given, unknown)
+    within("state", stored_json, data)  # a step may return what JSON cannot hold
+    codec = definition.state
+    unknown = UnknownFields()
+    state = codec.decoded(data, unknown)
     whole = codec.write_derived(Derived(unknown.objects), state, unknown, state)
     written = read_own_json(whole.text)
     if unknown.keeps_unknown():
@@ -89,6 +110,38 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
                     "it is missing, and its stored value would be lost; give the whole state", f"state.{name}"
                 )
     return whole
+
+
+def check_zones(stored: Any, new: Any) -> None:
+    """Raise :class:`Mismatch` if a new state has a stored time without its zone. Both are JSON values with tags.
+
+    That happens to JSON that was copied from a result or a scan, which shows only the UTC offset.
+    """
+    before = set(_strings(stored, "state"))
+    for string in sorted(set(_strings(new, "state")) - before):
+        if not string.has_zone and string._replace(has_zone=True) in before:
+            problem = "its stored time zone would be lost; edit the output of 'state show --json', which has the zone"
+            raise Mismatch(problem, string.path)
+
+
+class _String(NamedTuple):
+    path: str
+    text: str
+    has_zone: bool
+
+
+def _strings(value: Any, path: str) -> Iterator[_String]:
+    """Yield the strings and the keys in a JSON value. Items may move, so their indexes are left out."""
+    if isinstance(value, dict):
+        for name, one in value.items():
+            yield from _strings(name, f"{path}[key]")
+            yield from _strings(one, f"{path}.{name}")
+    elif isinstance(value, (list, tuple)):
+        for one in value:
+            yield from _strings(one, f"{path}[…]")
+    elif isinstance(value, str):
+        tag = value.tree if isinstance(value, TaggedKey) else tag_of(value)
+        yield _String(path, value, has_zone=isinstance(tag, str) and not tag.startswith(MEMBER))
 
 
 def _leaves(value: Any, path: str = "") -> Iterator[tuple[str, str]]:

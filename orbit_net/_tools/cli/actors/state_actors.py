@@ -38,6 +38,7 @@ Its fields are:
 - ``$value``: the value that ``$type`` describes, if ``$type`` cannot be a field of the value itself. That applies to a
   number, a string, an array, and a dictionary whose ``$type`` starts with ``as``. An object that has its own field
   named ``$value`` is wrapped too.
+- ``$keys``: beside ``$value``, the same as ``$type`` for the keys of a dictionary, such as their time zones.
 - ``every``: a reminder's period, in seconds.
 - ``last_failure``: the first 256 characters of the error that a caller of the reminder's method would get. It is kept
   until the reminder succeeds, for up to 16 reminders of an actor.
@@ -62,7 +63,7 @@ import typer
 
 from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._base.log.escape import printable
-from orbit_net._base.strict_json import read_json, unique_fields
+from orbit_net._base.strict_json import LongNumber, number_of, read_json, unique_fields
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.actors.state_errors import NO_STATES
 from orbit_net._tools.cli.actors.state_omissions import lost_fields, values_at_risk
@@ -367,7 +368,16 @@ def read_new_state(source: str, actor: str) -> NewState:
         raise CommandError(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
     if document.get("reminders"):
         print_lines(['orbit-net: the field "reminders" is ignored; the actor keeps those that it has'])
-    return NewState(json=json.dumps(document["state"], separators=(",", ":")), schema=schema)
+    return NewState(json=_with_all_digits(document["state"]), schema=schema)
+
+
+def _with_all_digits(value: Any) -> str:
+    """Return compact JSON with each number as it was given, since it may be meant for a ``Decimal``."""
+    if isinstance(value, dict):
+        return "{" + ",".join(f"{json.dumps(name)}:{_with_all_digits(one)}" for name, one in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ",".join(map(_with_all_digits, value)) + "]"
+    return value.text if isinstance(value, LongNumber) else json.dumps(value)
 
 
 def _parse(source: str) -> tuple[str, Any]:
@@ -391,10 +401,10 @@ def _parse(source: str) -> tuple[str, Any]:
 
 
 def _float(text: str) -> float:
-    """Parse a number, unless that would change it: it may be meant for a ``Decimal``."""
-    number = float(text)
-    if not isfinite(number):
+    """Parse a number, unless it has more digits than any float: a node of 0.14.0 would round it for a ``Decimal``."""
+    if not isfinite(float(text)):
         raise ValueError(f"{text[:40]} is not a finite number")
-    if len(Decimal(text).as_tuple().digits) > _FLOAT_DIGITS and Decimal(repr(number)) != Decimal(text):
+    number = number_of(text)
+    if isinstance(number, LongNumber) and len(Decimal(text).as_tuple().digits) > _FLOAT_DIGITS:
         raise ValueError(f"the number {text[:40]} has too many digits for a float; write a Decimal as a string")
     return number
