@@ -1,15 +1,10 @@
 """A saved value is read back equal, and with the same types where a tag can keep them, or its save fails."""
 
+import zlib
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date, datetime, timedelta
 from decimal import Decimal
-from enum import Enum, IntEnum, StrEnum
-from functools import reduce
-from operator import or_
 from random import Random
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
-from uuid import UUID
-from zoneinfo import ZoneInfo
+from typing import Any, Literal, NotRequired, TypedDict
 
 import anyio
 import pytest
@@ -18,85 +13,18 @@ from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.encoding.state import StateCodec
 from orbit_net._actors.classes.encoding.tags import with_tags
+from orbit_net._actors.classes.encoding.trailer import tags_after, trailer_of
 from orbit_net._actors.classes.records.editable import to_editable, validated
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net.actors import Actor, stored_as
+from orbit_net.actors import Actor
 from orbit_net.errors import InvocationFailed
+from support.random_values import JSON, Color, Count, Left, Level, Ratio, Right, Up, described, random_type
 from support.scripted_actors import scripted
-
-Color, Level, Digit = StrEnum("Color", "red"), IntEnum("Level", "LOW"), Enum("Digit", {"ONE": "1", "TWO": 2})
-Left, Right = (NamedTuple(name, [("x", int)]) for name in ("Left", "Right"))
-Up, Down = (make_dataclass(name, [("x", int)], frozen=True) for name in ("Up", "Down"))
-Count, Ratio = TypedDict("Count", {"x": int}), TypedDict("Ratio", {"x": float})
 
 
 class Sparse(TypedDict):
     x: "int"
     y: "NotRequired[int]"
-
-
-TEXTS = ["red", "1", "true", "null", "2027-01-01", "$type", "$value", "is", "items", ".x", "x", "Up", "as str", "tuple"]
-HASHABLE = {
-    str: TEXTS,
-    int: [0, 1, 2, 2**70],
-    bool: [False, True],
-    float: [1.0, 1.5, 0.1],
-    None: [None],
-    bytes: [b"", b"\xb6\xbb\x9e"],
-    Decimal: [Decimal(1), Decimal("1.50")],
-    UUID: [UUID(int=1)],
-    date: [date(2027, 1, 1)],
-    timedelta: [timedelta(seconds=1)],
-    Literal["red", 1]: ["red", 1],
-    **{kind: list(kind) for kind in (Color, Level, Digit)},
-    **{kind: [kind(1)] for kind in (Left, Right, Up, Down)},
-}
-OTHERS = {
-    datetime: [datetime(2027, 1, 1), datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))],
-    Count: [{"x": 1}],
-    Ratio: [{"x": 1.0}],
-    Any: [
-        1,
-        1.0,
-        "red",
-        (1,),
-        {"x": 1},
-        {"$type": "Up", "x": 1},
-        {"$type": "as str", "$value": "red"},
-        {1: 1},
-    ],
-}
-
-
-def random_type(random, depth, *, hashable=False):
-    """Return an annotation, and a function that makes a value of exactly its types."""
-    kinds = ["leaf", "union", "union", "tuple", "set"] + ([] if hashable else ["list", "dict", "class"])
-    kind = random.choice(kinds) if depth else "leaf"
-    if kind == "leaf":
-        annotation, values = random.choice(list((HASHABLE if hashable else HASHABLE | OTHERS).items()))
-        return type(None) if annotation is None else annotation, lambda: random.choice(values)
-    if kind == "union":
-        members = [random_type(random, depth - 1, hashable=hashable) for _ in range(random.randint(2, 4))]
-        return reduce(or_, [one for one, _ in members]), lambda: random.choice(members)[1]()
-    item, make = random_type(random, depth - 1, hashable=hashable or kind == "set")
-    if kind == "class":
-        made = make_dataclass(random.choice("AB"), [("y", Annotated[item, stored_as("x")])])
-        return made, lambda: made(make())
-    if kind == "dict":
-        key, make_key = random_type(random, random.randrange(2), hashable=True)
-        return dict[key, item], lambda: {make_key(): make() for _ in range(random.randrange(3))}
-    container = {"tuple": tuple, "list": list, "set": frozenset if hashable else random.choice([set, frozenset])}[kind]
-    annotation = tuple[item, ...] if container is tuple else container[item]
-    return annotation, lambda: container(make() for _ in range(random.randrange(3)))
-
-
-def described(value):
-    """Return a form that differs for equal values of other types."""
-    if isinstance(value, (set, frozenset)):
-        return type(value), sorted(repr(described(one)) for one in value)
-    if isinstance(value, (list, tuple, dict)):
-        return type(value), [described(one) for one in (value.items() if isinstance(value, dict) else value)]
-    return type(value), described(vars(value)) if hasattr(value, "y") else repr(value)
 
 
 def holder(annotation):
@@ -110,7 +38,7 @@ def holder(annotation):
 def test_random_value_is_read_back_equal_or_is_not_saved(seeds):
     saved, retyped = 0, set()
     for seed in seeds:
-        annotation, make = random_type(Random(seed), 1 + seed % 3)
+        annotation, make = random_type(Random(seed), 1 + seed % 3, anything=[*JSON, (1,), {1: 1}])
         kind = holder(annotation)
         codec = StateCodec(kind, "Box")
         for value in [make() for _ in range(8)]:
@@ -137,6 +65,8 @@ EQUAL = [
     (Left, Left(1), tuple[int], (1,)),
     (Any, 1, Level, Level.LOW),
     (Count, {"x": 1}, Ratio, {"x": 1.0}),
+    (dict[Level | int, int], {1: 1, 2: 2}, str, "a"),
+    (dict[Color | str, int], {"red": 1}, int, 1),
 ]
 
 
@@ -148,6 +78,13 @@ def test_equal_values_of_two_union_members_keep_their_types_also_through_a_repai
     assert described(definition.state.read(stored).value) == described([one, other])
     shown = write_json(to_editable(with_tags(read_json(stored.text), read_json(stored.tags or "null"))))
     assert validated(definition, read_json(shown), 1, None) == stored
+
+
+def test_trailer_of_a_kept_result_stays_readable_and_other_whitespace_is_ignored():
+    digits = "".join(f"{byte >> shift & 3}" for byte in zlib.compress(b'"Europe/Paris"') for shift in (6, 4, 2, 0))
+    assert tags_after('"09:00"' + digits.translate(str.maketrans("0123", " \t\n\r"))) == "Europe/Paris"
+    assert [tags_after(f"1{spaces}") for spaces in ("\n", "\r\n", " " * 8, "\t" * 8)] == [None] * 4
+    assert len(trailer_of(["Europe/Paris"] * 1_000)) < 400
 
 
 def test_tagged_member_is_read_after_its_union_has_lost_the_other_member():
@@ -176,8 +113,6 @@ def test_value_that_would_change_is_not_saved(annotation, value, reason):
 @pytest.mark.parametrize(
     ("annotation", "value"),
     [
-        (dict[Level | int, int], {1: 1, 2: 2}),
-        (dict[Color | str, int], {"red": 1}),
         (dict[Decimal | int, int], {1: 1}),
         (Level | bool, True),
         (Left | Any, (1,)),
