@@ -644,6 +644,8 @@ class RaftNode:
         driver = self.running()
         self._require_messages("transfer leadership")
         await self._wait_for_removals(timeout)
+        if target is not None:
+            await self._check_responds(driver, str(target), timeout)
         waiter = driver.transfer_leadership(None if target is None else str(target))
         _, successor = await self._settle(driver, self.config.limit(timeout), waiter)
         term = driver.core.term
@@ -653,6 +655,24 @@ class RaftNode:
         if target is None:  # a draining server accepts no connection of the new leader, which its open calls need
             with anyio.move_on_after(self.config.election_timeout[1]), suppress(RaftError):
                 await self.wait_leader(timeout=timeout)
+
+    async def _check_responds(self, driver: Driver, target: str, timeout: Timeout) -> None:
+        """Raise :class:`ProposalDropped` unless a voter responds to a heartbeat.
+
+        A transfer rejects all proposals. One to a voter that is down would do that for a whole election timeout.
+        """
+        core = driver.core
+        progress = core.progress.get(target)
+        if progress is None or not core.log.membership.is_voter(target) or target in core.eligibility.discounted:
+            return  # the core gives the reason
+        term = core.term
+        acknowledged = progress.acked
+        driver.in_next_turn(core.begin_round)
+        limit = min(self.config.election_timeout[1], self.config.limit(timeout))
+        try:
+            await self.wait_until(lambda: progress.acked > acknowledged or core.term > term, limit)
+        except OutcomeUnknown:
+            raise ProposalDropped(f"leadership transfer to {target} timed out: it does not respond") from None
 
     @checkpoint_failures
     async def add_node(self, node_id: NodeId, address: str, *, learner: bool = False, timeout: Timeout = None) -> int:
