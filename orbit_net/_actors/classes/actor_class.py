@@ -29,5 +29,5 @@ class ActorClass(ActorType):
         self.idempotent = marks_of(actor_class).idempotent
         self.invocable |= {RELEASE, REMIND, REPAIR}
         self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
-        for method in self._methods:
-            self.definition.method(method)
+        methods = [self.definition.method(method) for method in self._methods]  # raises for an unsupported annotation
+        self.with_decimals = {method.name for method in methods if method.has_decimals}

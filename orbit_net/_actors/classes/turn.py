@@ -266,7 +266,7 @@ class Turn(WaitChain):
             if is_saved:
                 with suppress(Mismatch):
                     return encode(definition.exact, tuples=True)
-            return encode(definition, tuples=False)
+            return encode(definition.sent, tuples=False)
         except (TypeError, Mismatch) as error:
             raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
 

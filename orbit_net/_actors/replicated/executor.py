@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from orbit_net._actors.classes.definition import TRANSACTIONAL
 from orbit_net._actors.classes.encoding.conversion import Mismatch
-from orbit_net._actors.classes.records.receipts import MAX_RESULT
+from orbit_net._actors.classes.records.receipts import MAX_RESULT, size_of
 from orbit_net._actors.classes.records.schedule import with_corrected_reminders
 from orbit_net._actors.classes.schema.guard import record_of
 from orbit_net._actors.quarantine import Quarantine
@@ -121,7 +121,7 @@ def _failed(failure: InvocationFailure) -> list[str]:
 
 def _kept(outcome: str | list[str]) -> str | list[str]:
     """Return an outcome for a lane's row."""
-    if isinstance(outcome, str) and len(outcome) > MAX_RESULT:
+    if isinstance(outcome, str) and size_of(outcome) > MAX_RESULT:
         return ["failed", NOT_KEPT, SAVE_IN_DOUBT, digest_of(outcome)]
     return outcome
 

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._actors.classes.records.receipts import MAX_RESULT
+from orbit_net._actors.classes.records.receipts import MAX_RESULT, size_of
 from orbit_net._actors.replicated.rows import LANE
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class LargeResults:
 
     def note(self, result: Any, writes: Mapping[str, str | None]) -> None:
         """Keep those results in the ``result`` of an applied entry to which its lanes' rows refer."""
-        large = [each for each in _results_in(result) if isinstance(each, str) and len(each) > MAX_RESULT]
+        large = [each for each in _results_in(result) if isinstance(each, str) and size_of(each) > MAX_RESULT]
         if not large:
             return
         lanes = "".join(text for row, text in writes.items() if text and row.startswith(LANE))

@@ -19,7 +19,7 @@ from orbit_net._actors.replicated.documents import NewerSchema
 from orbit_net._actors.replicated.driving import in_context
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.turn import GroupTurn
-from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.ids import former_id, id_of, stored_under_former_id
 from orbit_net._actors.state.store import MAX_STATE
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.streams.chain import calling, comes_back, detach_decimal_context
@@ -196,6 +196,8 @@ class Step:
         is_reentrant = name in actor_class.reentrant
         if not is_reentrant and any(turn.reference == reference for turn in self._turns):
             return refusal(comes_back(reference))
+        if (former := former_id(reference)) is not None and self._read(RECORD + former) is not None:
+            return refusal(stored_under_former_id(former))
         row = RECORD + id_of(reference)
         before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
         if isinstance(before, InvocationFailure):

@@ -108,7 +108,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._actors.classes.encoding.conversion import within
 from orbit_net._actors.classes.encoding.values import Converters
 from orbit_net._actors.classes.header import NO_HEADER, Header
-from orbit_net._base.strict_json import read_json, write_unicode_json
+from orbit_net._base.strict_json import write_unicode_json
 from orbit_net._transports.streams.failure import classes_of, refusal
 from orbit_net._transports.streams.reply_to import SAVE_IN_DOUBT, SETTLED
 from orbit_net.model import InvocationFailure, InvocationValue
@@ -468,9 +468,7 @@ def _is_same_call(receipt: Receipt, header: Header, fingerprint: Fingerprint) ->
 
 
 def _kept(result: str) -> str | None:
-    """Return a result without escapes for non-ASCII text, or None if it is too large to keep."""
-    if "\\u" in result and len(result) <= 6 * MAX_RESULT:
-        result = write_unicode_json(read_json(result))
+    """Return a result as it is, since its whitespace has its tags, or None if it is too large to keep."""
     return result if size_of(result) <= MAX_RESULT else None
 
 

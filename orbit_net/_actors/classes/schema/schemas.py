@@ -26,7 +26,9 @@ from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from enum import Enum
+from functools import reduce
 from hashlib import blake2b
+from operator import or_
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
 
@@ -34,7 +36,13 @@ import betterproto2
 
 from orbit_net._actors.actor_type import MethodParameters, is_typed, name_of
 from orbit_net._actors.classes.definition import state_type_of
-from orbit_net._actors.classes.encoding.classes import is_message, required_keys, stored_names, without_aliases
+from orbit_net._actors.classes.encoding.classes import (
+    hints_of,
+    is_message,
+    required_keys,
+    stored_names,
+    without_aliases,
+)
 from orbit_net._actors.classes.encoding.scalars import SCALARS
 from orbit_net._rpc.codec.fields import SCALAR_NAMES, fields_of
 from orbit_net.errors import ConfigurationError
@@ -183,14 +191,16 @@ class _Describer:
     def type(self, annotation: Any) -> Any:
         annotation = without_aliases(annotation)
         origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
-        if hasattr(annotation, "__metadata__"):  # Annotated, in an alias
-            return self.type(arguments[0])
         if origin in SCALARS:
             return "Any" if origin in (Any, object) else "None" if origin in (None, NoneType) else origin.__name__
         if origin in (Union, UnionType):
             members = [self.type(one) for one in arguments]
             flat = [part for one in members for part in (one.get("union", [one]) if isinstance(one, dict) else [one])]
             return {"union": sorted(flat, key=lambda one: one == "None")}
+        if origin is Literal and any(isinstance(one, Enum) for one in arguments):
+            # As its enum, so that the rules notice a member that gets another's value.
+            kinds = tuple(type(one) if isinstance(one, Enum) else Literal[one] for one in arguments)
+            return self.type(reduce(or_, kinds))
         if origin is Literal:
             return {"literal": sorted(arguments, key=repr)}
         if origin is tuple and arguments and arguments[-1] is not ...:
@@ -245,7 +255,7 @@ class _Describer:
         return None
 
     def _with_fields(self, kind: Any) -> dict[str, Any]:
-        hints, positions = get_type_hints(kind), {}
+        hints, positions = hints_of(kind), {}
         if dataclasses.is_dataclass(kind):
             form, missing = "dataclass", dataclasses.MISSING
             required = {

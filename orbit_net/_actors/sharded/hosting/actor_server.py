@@ -33,7 +33,7 @@ from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.public import set_module
 from orbit_net._rpc.call_variables import adopt, capture, handled_call
-from orbit_net._transports.streams.chain import calling, comes_back, free
+from orbit_net._transports.streams.chain import calling, comes_back, detach_decimal_context, free
 from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.inbound_request import Received
 from orbit_net._transports.streams.reply_to import LOST
@@ -459,6 +459,7 @@ class ActorServer(Openable):
             self._tasks.start_soon(self._run_activation, activation, client)
 
     async def _run_activation(self, activation: Activation, client: str | None) -> None:
+        detach_decimal_context()
         try:
             await activation.run(self._release)
         finally:

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 MAX_RESULT: Final = 262_144
 """Bytes of a state machine's result that a receipt stores. A repetition's entry must be able to carry them."""
+_LARGE: Final = 16_384
+"""Bytes of an entry from which it may have a result that only memory keeps."""
 
 
 class KeyedCommand(NamedTuple):
@@ -39,6 +41,8 @@ class SystemState:
         self.is_enabled = False
         self.before_writes: Callable[[Mapping[str, str | None] | None], None] | None = None
         """Gets the writes of each entry before they are applied, and None before a snapshot replaces the table."""
+        self.after_large_entry: Callable[[Any, Mapping[str, str | None]], None] | None = None
+        """Gets the result and the writes of each entry of over :data:`_LARGE` bytes."""
         self.table: dict[str, str] = {}
         self.receipts = Receipts()
 
@@ -55,6 +59,9 @@ class SystemState:
             self.is_enabled = True
             match kind:
                 case "writes":
+                    if len(entry) > _LARGE and self.after_large_entry is not None:
+                        _, result, writes, *_ = fields
+                        self.after_large_entry(result, writes)
                     return self._write(index, entry, *fields)
                 case "command":
                     return self._admit(*fields)

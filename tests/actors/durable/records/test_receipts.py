@@ -62,7 +62,7 @@ def test_deduplication_records_round_trip_keys_and_results_with_special_characte
 
 
 def test_deduplicated_call_result_size_limit_counts_utf8_bytes():
-    fits, too_large = (saved(Receipts(), Header(key="k"), json.dumps("é" * count)) for count in (8_000, 8_200))
+    fits, too_large = (saved(Receipts(), Header(key="k"), f'"{"é" * count}"') for count in (8_000, 8_200))
     assert json.loads(outcome(reloaded(fits), Header(key="k")).value) == "é" * 8_000
     assert "too large" in outcome(too_large, Header(key="k")).description
 

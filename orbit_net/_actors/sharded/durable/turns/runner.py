@@ -551,6 +551,7 @@ class DurableRunner:
         if due is None:
             return (None if before is context.document else await storage.save(before)) or InvocationValue("false")
         name, reminder = self._fired = due
+        context.reminder = due
         # Its removal is saved with the changes of its method.
         context.document = before.with_reminder(name, reminder.fired(now))
         failure = await self._fire(context, reminder)

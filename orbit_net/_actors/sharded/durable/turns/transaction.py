@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._actors.classes.encoding.values import Converters
 from orbit_net._actors.state.store import Write
-from orbit_net._base.strict_json import read_json, write_json
+from orbit_net._base.strict_json import read_json, write_unicode_json
 from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.reply_to import ABORTED, CONFLICT
 from orbit_net.model import InvocationFailure, InvocationValue
@@ -133,7 +133,7 @@ class Transaction:
     def response(self, value: str) -> InvocationValue:
         """Return a participant's response, which hands its entries over to the caller."""
         self.outcomes = None
-        return InvocationValue(write_json([value, list(self.entries.values())]))
+        return InvocationValue(write_unicode_json([value, list(self.entries.values())]))
 
     def receive(self, response: str) -> str:
         """Take the entries from a participant's response, and return its result. Raises :class:`ValueError`."""
