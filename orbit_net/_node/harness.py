@@ -73,7 +73,7 @@ class ActorGroup(ActorAccess):
             execute=partial(evaluate, lambda request, read: self._actors.executor.execute(request, read)),
             evaluation_task=worker,
         )
-        self._states = GroupStates(self._node, SystemClient(self._node), lambda: None)
+        self._states = GroupStates(self._node, SystemClient(self._node), checked, lambda: None)
         self._actors = GroupActors(checked, self._states, worker, self._tasks, self._node.running, self._timing)
 
     def _engine(self) -> GroupActors:

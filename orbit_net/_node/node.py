@@ -19,14 +19,14 @@ from orbit_net._base.aio.lifecycle import close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.public import set_module
-from orbit_net._base.validation import capable, instance, invalid_argument
+from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._node.actor_access import ActorAccess
 from orbit_net._node.backup_service import BackupService
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.lone_group import LoneGroup
 from orbit_net._node.operator_service import EmbeddedOperatorService
 from orbit_net._node.peer_check import check_peer
-from orbit_net._node.server import GRACE, NodeServer, check_identifies_nodes
+from orbit_net._node.server import GRACE, NodeServer, check_access, check_identifies_nodes
 from orbit_net._node.settings import read_settings
 from orbit_net._node.topology import ONLY_VOTERS, read_topology
 from orbit_net._rpc.server.signals import serve_until_stopped
@@ -101,15 +101,18 @@ class EmbeddedNode(ActorAccess):
         hosts: The node that alone stores a type, or several that share its actors. It must be the same on all nodes.
             Without this argument, a node without peers hosts all its participants.
         state_machine: Makes the ``voters`` a Raft group that replicates it. Each of them accepts writes and reads.
-            They found the group once all are up with empty logs. A later node waits for ``raft.add_node``.
+            They found the group once all are up with empty logs. A later node waits for ``raft.add_node``,
+            unless the group has a single voter that lists it.
         voters: The peers that have ``actors``, a ``state_machine`` or replicated participants, if not all do.
         invoke: Runs each invocation that arrives on a stream, unless its type is in ``actors``. See
             :class:`~orbit_net.actors.OrbitConnectionService`.
         security: TLS, and the authentication of the peers. A client then needs a certificate or the secret to invoke,
-            unless ``authenticate`` or ``security.authorize`` decides. Without ``authenticate`` or required client
+            unless ``authenticate`` decides, or ``anonymous`` is true. Without ``authenticate`` or required client
             certificates, your own services need ``server.add_service(service, public=True)``.
         authenticate: An interceptor such as ``BearerAuthentication``, also for your own services. Health checks and the
             peers' calls of the transports skip it. It needs ``security``.
+        anonymous: Whether clients without any credentials reach ``security.authorize``. A node with that function needs
+            this argument, unless it has ``authenticate`` or requires client certificates.
         insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
         may_read: With ``security``, returns whether the client of a gRPC call may list, scan and watch all states.
             Operators and the holders of the cluster's secret always may.
@@ -148,6 +151,7 @@ class EmbeddedNode(ActorAccess):
         security: ClusterSecurity | None = None,
         authenticate: Interceptor[ServerStream[Any, Any]] | None = None,
         may_read: Callable[[ServerStream[Any, Any]], bool] | None = None,
+        anonymous: bool | None = None,
         insecure: bool = False,
         listen: str | None = None,
         replaces: str | None = None,
@@ -161,8 +165,7 @@ class EmbeddedNode(ActorAccess):
         instance("insecure", insecure, bool, optional=False)
         instance("listen", listen, str)
         instance("replaces", replaces, str)
-        if may_read is not None:
-            capable("may_read", may_read, ("__call__",))
+        check_access(security, authenticate, may_read, anonymous=anonymous)
         has_transactions = participants is not None or hosts is not None or shared_log is not None
         has_machine = state_machine is not None or actors is not None
         self._topology = topology = read_topology(name, peers, voters, hosts, participants, has_machine=has_machine)
@@ -240,6 +243,7 @@ class EmbeddedNode(ActorAccess):
             authenticate,
             self._step_aside,
             self._settings.server,
+            anonymous=anonymous is True,
             insecure=insecure,
         )
         """The node's gRPC server. Serve your own services with its ``add_service``, before you enter the node."""
@@ -252,7 +256,8 @@ class EmbeddedNode(ActorAccess):
     def _new_states(self, group: GroupMember) -> GroupStates:
         from orbit_net._actors.replicated.states import GroupStates  # noqa: PLC0415 - only if used
 
-        return GroupStates(group.node, group.system, self._replicated_actors)
+        classes = () if self._actors is None else self._actors.classes
+        return GroupStates(group.node, group.system, classes, self._replicated_actors)
 
     def _replicated_actors(self) -> ReplicatedActors | None:
         return None if self._replication is None else self._replication.decisions.actors

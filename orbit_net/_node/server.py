@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.validation import instance
+from orbit_net._base.validation import capable, instance
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._transports.common.auth.client_gate import (
@@ -39,6 +39,9 @@ GRACE: Final = 30.0
 """Seconds for the open calls before a stop, as in ``Server.serve``."""
 _OF_OPERATORS: Final = ("/orbit.node.HomesService/", "/orbit.node.OperatorService/", "/orbit.node.StateService/")
 """The services of the command line, apart from those of etcd's API."""
+_ETCD: Final = "/etcdserverpb."
+_CHANGES_OF_MEMBERS: Final = tuple(f"{_ETCD}Cluster/Member{verb}" for verb in ("Add", "Remove", "Update", "Promote"))
+"""These stay the operators' when a ``KeyspaceServer`` serves them, whose own rule lets ``authorize`` admit others."""
 _SHARED: Final = (
     "/orbit.transactions.TransactionService/GetTransactionStatus",
     "/orbit.node.StateService/ListActors",
@@ -64,18 +67,15 @@ class NodeServer(Server):
         step_aside: Callable[[], Awaitable[None]],
         settings: ServerSettings | None,
         *,
+        anonymous: bool,
         insecure: bool,
     ) -> None:
-        if security is None and authenticate is not None:
-            raise ConfigurationError(
-                "authenticate= needs security=, by which the node recognizes itself and its peers: pass "
-                "ClusterSecurity(secret=ClusterSecret(...)), or one with certificates"
-            )
         check_uses_ca(security)
         self._operator = operator
         etcd = [] if operator.group_services is None else operator.group_services.services
         self._etcd_methods = set(handlers_by_path(etcd))
         self._authenticate = authenticate
+        self._admits_anonymous = anonymous
         self._public_methods: set[str] = set()
         gates: list[Interceptor[Call]] = []
         if security is not None:
@@ -121,7 +121,7 @@ class NodeServer(Server):
         security = self._security
         if security is None or self._authenticate is not None:
             return True
-        return security.tls is not None and security.tls.client_verification == "required"
+        return _requires_certificates(security)
 
     def _has_own_rules(self, service: Any, methods: Collection[str]) -> bool:
         """Return whether a service is built in, and admits clients by ``security``, as those of a key space do."""
@@ -147,7 +147,9 @@ class NodeServer(Server):
         await proceed(call)
 
     def _is_of_operators(self, method: str) -> bool:
-        return method in self._etcd_methods or (method.startswith(_OF_OPERATORS) and method not in _SHARED)
+        if method in self._etcd_methods or method in _CHANGES_OF_MEMBERS:
+            return True
+        return method.startswith(_OF_OPERATORS) and method not in _SHARED
 
     def _client_gate(
         self, own: NodeId, security: ClusterSecurity, authenticate: Interceptor[Call] | None
@@ -156,7 +158,7 @@ class NodeServer(Server):
             check_authenticator(authenticate)
             warn_of_trusted_loopback(security)
             authenticate = self._authenticate_unless_public
-        elif security.authorize is None:
+        elif not self._admits_anonymous:
             authenticate = self._reject_anonymous
         members = self._operator.members
         gate = MemberGate(own, members.is_peer, security)
@@ -167,17 +169,19 @@ class NodeServer(Server):
         return ClientGate(own, find_member, authenticate)
 
     async def _reject_anonymous(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
-        """Close the node's services to clients that have proved nothing, if the program has no rule for its clients."""
+        """Close the node's services to clients that have proved nothing."""
         if _is_anonymous(call.peer) and self._needs_credentials(call):
             raise GRPCError(
                 Status.UNAUTHENTICATED,
                 "this node admits only authenticated callers. Present a certificate or the cluster secret (--cert or "
-                "--as-node), or let the node admit clients with authenticate= or security.authorize",
+                "--as-node), or let the node admit clients with authenticate=, or with anonymous=True and "
+                "security.authorize",
             )
         await proceed(call)
 
     def _needs_credentials(self, call: Call) -> bool:
-        if call.method in _SHARED or self._is_of_operators(call.method):
+        is_of_key_space = call.method.startswith(_ETCD) and call.method not in self._public_methods
+        if is_of_key_space or call.method in _SHARED or self._is_of_operators(call.method):
             return not self._operator.is_operator(call.peer)
         return call.method.startswith("/orbit.") and is_essential(call.method)
 
@@ -194,6 +198,39 @@ class NodeServer(Server):
 
 def _is_anonymous(peer: Peer) -> bool:
     return peer.certificate is None and peer.identity is None
+
+
+def _requires_certificates(security: ClusterSecurity) -> bool:
+    return security.tls is not None and security.tls.client_verification == "required"
+
+
+def check_access(
+    security: ClusterSecurity | None, authenticate: object, may_read: object, *, anonymous: bool | None
+) -> None:
+    """Raise :class:`ConfigurationError` for a rule that would be ignored, or that might admit more clients."""
+    instance("anonymous", anonymous, bool)
+    if may_read is not None:
+        capable("may_read", may_read, ("__call__",))
+    if security is None:
+        for name, rule in (("authenticate", authenticate), ("may_read", may_read), ("anonymous", anonymous)):
+            if rule is not None:
+                raise ConfigurationError(
+                    f"{name}= needs security=, by which the node recognizes itself and its peers: pass "
+                    "ClusterSecurity(secret=ClusterSecret(...)), or one with certificates"
+                )
+        return
+    identifies_clients = authenticate is not None or _requires_certificates(security)
+    if anonymous and (security.authorize is None or identifies_clients):
+        raise ConfigurationError(
+            "anonymous=True leaves clients without credentials to security.authorize. So it needs that function, and "
+            "excludes authenticate= and required client certificates"
+        )
+    if anonymous is None and security.authorize is not None and not identifies_clients:
+        raise ConfigurationError(
+            "the node has security.authorize, but no authenticate=. Pass anonymous=False, so that a client needs the "
+            "cluster's secret or a certificate. If authorize checks each caller's credentials itself, or anyone may "
+            "call, pass anonymous=True"
+        )
 
 
 def check_identifies_nodes(security: ClusterSecurity | None) -> None:

@@ -112,7 +112,12 @@ ACCESS = {
     "anonymous": ({}, {}, {}, Status.UNAUTHENTICATED),
     "the secret": ({}, {}, {"security": secret()}, None),
     "a token": ({}, TOKENS, TOKEN, Status.PERMISSION_DENIED),
-    "a hook that allows what it does not know": ({"authorize": lambda request: None}, {}, {}, Status.PERMISSION_DENIED),
+    "a hook that allows what it does not know": (
+        {"authorize": lambda request: None},
+        {"anonymous": True},
+        {},
+        Status.PERMISSION_DENIED,
+    ),
     "consent": ({}, {**TOKENS, "may_read": lambda call: current_identity() == "ann"}, TOKEN, None),
     "no consent": (
         {},
@@ -120,7 +125,12 @@ ACCESS = {
         TOKEN,
         Status.PERMISSION_DENIED,
     ),
-    "the secret, denied": ({"authorize": only_calls}, {}, {"security": secret()}, Status.PERMISSION_DENIED),
+    "the secret, denied": (
+        {"authorize": only_calls},
+        {"anonymous": False},
+        {"security": secret()},
+        Status.PERMISSION_DENIED,
+    ),
 }
 
 

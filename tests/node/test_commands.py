@@ -424,8 +424,8 @@ async def statuses_of_all(cli, peers, a, b):
         (secret(SECRET), {}, [], ({ANONYMOUS}, {ANONYMOUS})),
         (secret("the secret of another cluster"), {}, ["--as-node=a"], ({1}, {1})),
         (secret(SECRET), {}, ["--as-node=stranger"], ({DENIED}, {DENIED})),
-        (secret(SECRET, authorize=lambda call: None), {}, [], ({ANONYMOUS}, {ANONYMOUS})),
-        (secret(SECRET, authorize=lambda call: "closed"), {}, ["--as-node=a"], ({DENIED}, {DENIED})),
+        (secret(SECRET, authorize=lambda call: None), {"anonymous": True}, [], ({ANONYMOUS}, {ANONYMOUS})),
+        (secret(SECRET, authorize=lambda call: "closed"), {"anonymous": False}, ["--as-node=a"], ({DENIED}, {DENIED})),
         (secret(SECRET), {"authenticate": BearerAuthentication(verify)}, [], ({ANONYMOUS}, {ANONYMOUS})),
         (
             secret(SECRET),

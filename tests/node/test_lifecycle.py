@@ -30,6 +30,7 @@ async def test_open_call_commits_and_writes_while_its_node_stops(tmp_path, is_le
     options = {"participants": {"Account": Amount()}, "hosts": {"Account": list(peers)}}
     if is_secured:
         options["security"] = secret(authorize=lambda _: None)
+        options["anonymous"] = True
 
     async def invoke(request):
         called.set()

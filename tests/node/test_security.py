@@ -99,7 +99,10 @@ async def test_client_invokes_with_the_secret():
 
 async def test_authorize_decides_on_anonymous_clients():
     peers, security = peers_named("a"), secret(authorize=lambda call: "no" if call.method == "put" else None)
-    async with EmbeddedNode("a", peers, invoke=lambda _: "7", security=security), connect(peers["a"]) as client:
+    async with (
+        EmbeddedNode("a", peers, invoke=lambda _: "7", security=security, anonymous=True),
+        connect(peers["a"]) as client,
+    ):
         assert await client.ref("Account", "ann").invoke("get") == 7
         with pytest.raises(OrbitError, match="no"):
             await client.ref("Account", "ann").invoke("put")
@@ -141,7 +144,7 @@ async def test_claim_service_serves_only_the_peer_that_a_call_names(tmp_path, ca
 @pytest.mark.parametrize("options", [{}, {"authorize": lambda *_: True}], ids=["secret", "authorize"])
 async def test_own_service_is_refused_if_nothing_would_authenticate_its_clients(tmp_path, options):
     peers = peers_named("a")
-    node = EmbeddedNode("a", peers, security=secret(**options))
+    node = EmbeddedNode("a", peers, security=secret(**options), anonymous=bool(options))
     with pytest.raises(ConfigurationError, match="public=True"):
         node.server.add_service(Channelz(ChannelzRegistry()))
     node.server.add_service(Channelz(ChannelzRegistry()), public=True)

@@ -10,7 +10,7 @@ import anyio
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.replicated.store import REMINDERS, TableStore
+from orbit_net._actors.replicated.store import REMINDERS, TIMEOUT, TableStore
 from orbit_net._actors.replicated.view import TableView
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import MAX_PAGE, KeyIterator, list_actors
@@ -22,7 +22,7 @@ from orbit_net.errors import ConfigurationError, Overloaded, StorageError
 from orbit_net.model import AddressableReference, NoKey, StringKey
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from orbit_net._actors.client.states import Page, Row
     from orbit_net._actors.replicated.participants import ParticipantRows
@@ -123,10 +123,17 @@ class Changes:
 class GroupStates:
     """The states of ``node``, a member of ``group``. The coroutines raise :class:`StorageError` without a leader.
 
-    ``replicated`` returns the node's replicated participants, if it has any.
+    ``classes`` are the names of the node's actor classes. ``replicated`` returns its replicated participants, if any.
     """
 
-    def __init__(self, node: RaftNode, group: SystemClient, replicated: Callable[[], ReplicatedActors | None]) -> None:
+    def __init__(
+        self,
+        node: RaftNode,
+        group: SystemClient,
+        classes: Collection[str],
+        replicated: Callable[[], ReplicatedActors | None],
+    ) -> None:
+        self._classes = classes
         self.group = group
         self.view = TableView(node)
         self.store = TableStore(group, self.view)
@@ -157,12 +164,21 @@ class GroupStates:
             return participants, participants.prefix_of(actor_type, prefix), ""
         alone = id_of(AddressableReference(actor_type, NoKey()))
         if await self.store.load(SCHEMAS + alone) is None:
+            await self._wait_for_class(actor_type, RECORD + SCHEMAS + alone)
+        form = _ClassRows()
+        return form, form.prefix_of(actor_type, prefix), "" if prefix else RECORD + alone
+
+    async def _wait_for_class(self, actor_type: str, schema_row: str) -> None:
+        """Wait until this node has recorded a class that is new to the group. Raises if it has no such class."""
+        if actor_type not in self._classes:
             raise ConfigurationError(
                 f"the Raft group has neither an actor class nor a replicated participant {actor_type!r:.200}: check "
                 "its spelling, and that a node has started with it"
             )
-        form = _ClassRows()
-        return form, form.prefix_of(actor_type, prefix), "" if prefix else RECORD + alone
+        await self.view.wait_for_change(schema_row, None, TIMEOUT)
+        await self.store.catch_up()
+        if schema_row not in self.view.table:
+            raise StorageError(f"the Raft group has not recorded the actor class {actor_type} yet")
 
     async def scan(self, actor_type: str, prefix: str) -> Scan:
         """Open a scan. Raises :class:`Overloaded` beside too many others."""
