@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.log.escape import printable
+from orbit_net._node.growth import Growth
 from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.node import RaftNode
@@ -100,6 +101,7 @@ class GroupMember(MemberDuties):
             tasks.start_soon(self.watch_forwarding)
             if is_new and not self._is_lone:
                 tasks.start_soon(self._enable_if_founder)
+            tasks.start_soon(Growth(self.node, self._topology, self._client).run)
             await self._watch()
 
     async def run_beside(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -64,8 +64,8 @@ class GroupServices:
         if not (others and self._group.system.members() and self._group.system.voters == {str(own)}):
             return []
         reason = (
-            f"it is the only voter of its Raft group, so one lost disk loses all data. Add {', '.join(others)} with "
-            "`orbit-net members add`, or drop them from voters"
+            f"it is the only voter of its Raft group, so one lost disk loses all data. It adds {', '.join(others)} "
+            "once they all run with empty folders. Or add them with `orbit-net members add`, or drop them from voters"
         )
         return [reason]
 

@@ -8,11 +8,12 @@ from orbit_net.transactions import replicate_states
 from support.command_line import CommandLine
 from support.embedded_nodes import is_ready, logged
 from support.replicated_nodes import ANN, BOB, bank, transfer
+from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
-async def test_lone_node_that_has_used_a_key_serves_again_once_the_new_voters_are_members(tmp_path, caplog):
+async def test_lone_node_that_has_used_a_key_serves_again_once_the_new_voters_are_members(tmp_path):
     async with bank(tmp_path, started=False) as nodes:
         everyone, nodes.peers = nodes.peers, {"a": nodes.peers["a"]}
         await nodes.start("a")
@@ -20,15 +21,13 @@ async def test_lone_node_that_has_used_a_key_serves_again_once_the_new_voters_ar
         await nodes.stop()
         await replicate_states("a", tmp_path / "a", ["Account"])
         nodes.peers = everyone
-        await nodes.start("b", "c", "a", wait=False)
-        await logged(caplog, "lacks the listed voters b, c")
-        with pytest.raises(TransactionAborted, match="members add"):
+        await nodes.start("b", "a", wait=False)
+        with pytest.raises(TransactionAborted):
             await nodes["a"].transact(transfer(1), within=0.01)
         assert not is_ready(nodes.nodes["a"])
-        for name in "bc":
-            await nodes.nodes["a"].raft.add_node(name, everyone[name])
+        await nodes.start("c")
         await nodes["a"].transact(transfer(30))
-        await nodes.nodes["c"].wait_ready()
+        await until(lambda: len(nodes.nodes["a"].raft.get_cluster_nodes()) == 3)
         await nodes.destroy("a")
         await nodes["b"].transact(transfer(30), idempotency_key="order")
         assert await nodes.read("b", ANN, BOB) == [40, 160]

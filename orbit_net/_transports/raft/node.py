@@ -260,6 +260,8 @@ class RaftNode:
         self.checks_members = True
         self.changes: GroupChanges = self
         self.witnesses: Collection[NodeId] | None = None
+        self.adopted: set[str] = set()
+        """The voters that this node has added by itself. An operator who adds one of them too has made no mistake."""
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
         self.leader_listeners = self._notifications.listeners
         self.turn_listeners: dict[object, Callable[[], None]] = {}
@@ -687,6 +689,8 @@ class RaftNode:
                 raise ConfigurationError(f"cannot add {node_id}: its address is empty; pass one, such as 'host:port'")
 
         def learner_step(now: Membership) -> Membership:
+            if name in now.voters and name in self.adopted and not learner:
+                return now
             if name in now.voters:
                 raise ProposalDropped(f"cannot add {node_id} to the Raft cluster: it is already a voter")
             return now.with_learner(name, address)
