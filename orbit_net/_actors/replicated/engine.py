@@ -25,7 +25,7 @@ from orbit_net._actors.replicated.holds import Holds
 from orbit_net._actors.replicated.reference import GroupRef, OwnSender
 from orbit_net._actors.replicated.reminders import Reminders
 from orbit_net._actors.replicated.rows import LANE, version_of
-from orbit_net._actors.replicated.store import ACCEPT_OPTION
+from orbit_net._actors.replicated.store import ACCEPT_OPTION, ReplicaStore
 from orbit_net._actors.replicated.voters import VoterCode
 from orbit_net._base.aio.slices import for_each
 from orbit_net._base.log.rate_limit import LogRateLimiter
@@ -185,7 +185,7 @@ class GroupActors:
             except Incompatible as error:
                 raise Incompatible(f"{error}{_MEANWHILE}") from None
             except StorageError as error:
-                reason = f"it cannot record its actor classes, which needs a leader of 0.14 or later: {error}"
+                reason = f"it cannot record its actor classes: {error}"
                 self.obstacle = reason if self._group.is_usable else None  # Raft reports a missing leader
                 if self.obstacle and warnings.count(anyio.current_time()):
                     _log.warning("%s is not ready: %s", self._node.node_id, reason)
@@ -195,18 +195,23 @@ class GroupActors:
                 return
 
     async def _check_and_record(self) -> None:
-        store, schemas = self.store, self.schemas
+        # One round for all reads: on a busy follower, each round waits for the entries that it has yet to apply.
+        await self.store.catch_up()
+        store = ReplicaStore(self._group, self._view)
+        schemas = self.schemas
         await schemas.check(store)
         for name in sorted(schemas.pending):
-            if await self._is_new(name):
+            if await store.load(record_of(name)) is None:
                 await self._check_not_participant(name)
-                await check_new_type(store, name, schemas.schemas[name], self._has_class, ACCEPT_OPTION)
+                await check_new_type(
+                    store, name, schemas.schemas[name], self._has_class, ACCEPT_OPTION, self._was_deployed_last
+                )
         for name in sorted(schemas.pending):
             await schemas.admit(store, name)
         await self.voters.publish(store, schemas.digests)
 
-    async def _is_new(self, name: str) -> bool:
-        return await self.store.load(record_of(name)) is None
+    def _was_deployed_last(self, name: str) -> bool:
+        return bool(self.voters.of_type(name))
 
     def _has_class(self, name: str) -> bool:
         return name in self.classes

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import anyio.lowlevel
+
 from orbit_net._actors.replicated.rows import DUE, RECORD, due_row, read_due_row, version_of
 from orbit_net._actors.state.listing import is_tombstone
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record, is_actor
@@ -100,3 +102,14 @@ class TableStore:
         await self.catch_up()
         rows = await self._view.between(f"{RECORD}{after}\0", None, limit)
         return [record for row in rows if (record := record_in(row, self._group.table[row])) is not None]
+
+
+class ReplicaStore(TableStore):
+    """Reads the replica as it is. That is enough after one :meth:`TableStore.catch_up`, if each write is conditional.
+
+    A member reports a conflict only once it has applied the entry that it conflicts with.
+    """
+
+    async def catch_up(self) -> None:
+        """Let other tasks run, and wait for nothing."""
+        await anyio.lowlevel.checkpoint()

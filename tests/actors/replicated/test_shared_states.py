@@ -1,5 +1,6 @@
 """An actor's state is not misread in another ``schema_version`` as an argument, or within another actor's state."""
 
+import json
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
@@ -7,7 +8,7 @@ import pytest
 
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.schema.deployment import Check, Deployed
-from orbit_net._actors.classes.schema.history import History
+from orbit_net._actors.classes.schema.history import History, decode_history
 from orbit_net._actors.classes.schema.schemas import interface_of, schema_of
 from orbit_net.actors import Actor, reentrant, transactional
 from orbit_net.errors import ConfigurationError, DecodeError, InvocationFailed
@@ -134,10 +135,34 @@ async def test_node_does_not_start_until_the_copies_of_a_state_are_converted_too
     old, faulty, fixed = shop(1), shop(2, order_version=1), shop(2)
     cluster = await actor_cluster(*old.classes, group=group)
     await cluster.actor(old.Order, "ann").pay([old.Balance(1200)])
-    with pytest.raises(ConfigurationError, match=r"Account, state: .* actors of Order .* raise the schema_version"):
+    with pytest.raises(ConfigurationError, match=r"Order, state: .* state of Account .* raise the schema_version"):
         await cluster.restart(*faulty.classes)
     await cluster.restart(*fixed.classes)
     assert await cluster.actor(fixed.Order, "ann").total() == 12
+
+
+@BOTH_NODES
+@pytest.mark.parametrize("hosts_both", [True, False], ids=["both classes", "only the holder"])
+async def test_copies_are_noticed_in_a_holder_that_has_unmigrated_earlier_versions(actor_cluster, group, hosts_both):
+    first, second, faulty = shop(1), shop(1, order_version=2), shop(2)
+    hosted = slice(0 if hosts_both else 1, None)
+    cluster = await actor_cluster(*first.classes[hosted], group=group)
+    await cluster.actor(first.Order, "ann").pay([first.Balance(1200)])
+    await cluster.restart(*second.classes[hosted])
+    with pytest.raises(ConfigurationError, match=r"Order, state: .* state of Account would be read as version 2"):
+        await cluster.restart(*faulty.classes[hosted])
+    await cluster.restart(*shop(2, order_version=3).classes[hosted])
+    await cluster.restart(*second.classes[hosted])  # a rollback
+
+
+@pytest.mark.parametrize("has_versions", [True, False], ids=["current", "of 0.14.0"])
+def test_stored_history_shows_unconverted_copies_with_and_without_their_versions(has_versions):
+    old = deployed(shop(1))
+    stored = json.loads(old["Order"].history.encode()) | ({"contained": {"1": {"Account": 1}}} if has_versions else {})
+    old["Order"].history = decode_history(json.dumps(stored).encode())
+    assert json.loads(old["Order"].history.encode()) == stored
+    assert Check(definitions_of(shop(1)), old, "").at_fault(strict=True) == []
+    assert Check(definitions_of(shop(2, order_version=1)), old, "").at_fault(strict=False) == ["Order"]
 
 
 @BOTH_NODES
@@ -164,9 +189,9 @@ def deployed(release):
 
 def test_check_fails_for_unconverted_copies_until_they_are_accepted():
     old, new = deployed(shop(1)), definitions_of(shop(2, order_version=1))
-    finding, command = Check(new, old, "--file FILE").errors["Account"]
-    assert "the actors of Order" in finding
-    old["Account"].history = old["Account"].history.approving(command.split("/")[1].split()[0])
+    finding, command = Check(new, old, "--file FILE").errors["Order"]
+    assert "the state of Account" in finding
+    old["Order"].history = old["Order"].history.approving(command.split("/")[1].split()[0])
     assert Check(new, old, "--file FILE").at_fault(strict=False) == []
 
 

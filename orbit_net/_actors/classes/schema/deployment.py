@@ -17,7 +17,12 @@ from orbit_net._actors.classes.schema.interfaces import broken_calls
 from orbit_net._actors.classes.schema.renamed_types import renaming
 from orbit_net._actors.classes.schema.rules import Finding, Verdict, compare
 from orbit_net._actors.classes.schema.schemas import field_names, interface_of, schema_of
-from orbit_net._actors.classes.schema.shared_states import holders_of, is_raised, refused_calls, unconverted_copies
+from orbit_net._actors.classes.schema.shared_states import (
+    contained_states,
+    is_raised,
+    refused_calls,
+    unconverted_copies,
+)
 from orbit_net._actors.classes.schema.upgrade_steps import expected_gaps, review_steps, step_failures, step_leftovers
 
 if TYPE_CHECKING:
@@ -84,7 +89,8 @@ class Check:
         for name in self.errors:
             old = deployed.get(name, Deployed())
             if name in schemas:
-                copies = _copies(name, definitions, deployed) if name in raised else []
+                contained = contained_states(name, definitions)
+                copies = unconverted_copies(old.history, definitions[name].version, contained, raised)
                 self._state(name, definitions[name], schemas[name], old, copies)
             elif not old.is_empty:
                 self._left_behind(name, old, new)
@@ -116,6 +122,11 @@ class Check:
                 self._fail(name, history, [renaming(name, other)])
         else:
             self._warn(name, [Finding("removed-type", name, "it is not among the classes with state")])
+            for other in new:
+                code = code_of_failures([renaming(name, other)])
+                if code not in history.approved:
+                    command = how_to_accept(name, code, self._option)
+                    self.warnings[name].append(f"a Raft group refuses the new class {other} until you run: {command}")
 
     def _state(
         self, name: str, definition: ActorDefinition, schema: ActorSchema, old: Deployed, copies: list[Finding]
@@ -196,21 +207,10 @@ class Check:
         self.warnings[name] += _reused_versions(name, old, schema)
 
 
-def _copies(name: str, definitions: Mapping[str, ActorDefinition], deployed: Mapping[str, Deployed]) -> list[Finding]:
-    """Return a finding for each type whose actors may hold the state of ``name``, and which keeps its version."""
-    found = []
-    for holder in holders_of(name, definitions):
-        old = deployed.get(holder, Deployed())
-        previous = old.history.previous
-        if previous is not None and previous["version"] == definitions[holder].version and not old.is_empty:
-            found.append(unconverted_copies(holder))
-    return found
-
-
 def _review(schema: ActorSchema, old: Deployed, copies: list[Finding]) -> Review:
     """Return what a starting node would find."""
-    findings = [] if old.is_empty else old.history.findings(schema)
-    review = Review(None, old.history, findings + copies)
+    findings = [] if old.is_empty else old.history.findings(schema) + copies
+    review = Review(None, old.history, findings)
     if old.states is not None:
         review = review.for_reminders(schema, old.reminders)
     return review.after_approval(schema)

@@ -65,8 +65,8 @@ These cases need care:
   The record stays as it is. The actor works again with code that can read the record, or after a repair.
 - If you raise ``schema_version``, you may reuse a removed field's name: the node trusts the upgrade step to drop the
   old values.
-- If an actor type has no stored actors, no change of its class keeps a node from starting, except a raised version
-  of a state of which other actors hold copies (:mod:`.shared_states`).
+- If an actor type has no stored actors, no change of its class keeps a node from starting. But a raised version
+  stops another type whose actors hold copies of that state (:mod:`.shared_states`).
 - Raising ``schema_version`` does not help with a change to reminders, because an upgrade step converts only the
   state, and not the stored reminders.
 - Stored reminders contain arguments, so a change of a method's parameters can break them. A node therefore reads the
@@ -104,7 +104,7 @@ from orbit_net._actors.classes.schema.history import (
 )
 from orbit_net._actors.classes.schema.pending import PendingChecks
 from orbit_net._actors.classes.schema.schemas import digest, schema_of
-from orbit_net._actors.classes.schema.shared_states import holders_of, is_raised, unconverted_copies
+from orbit_net._actors.classes.schema.shared_states import contained_states, is_raised, unconverted_copies
 from orbit_net._actors.classes.schema.upgrade_steps import Gap, review_steps
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import list_actors
@@ -277,15 +277,14 @@ class Review(NamedTuple):
         return [text_of(actor_type, one) for one in self.findings if one not in errors]
 
 
-async def _copies(store: StateStore, name: str, definitions: Mapping[str, ActorDefinition]) -> list[Finding]:
-    """Return a finding for each type whose actors may hold the state of ``name``, and which has kept its version."""
-    found = []
-    for holder in holders_of(name, definitions):
-        # Another node of this deployment may have recorded the holder already, so its last schema does not tell.
-        stored = history_in(await store.load(record_of(holder)), holder).stored
-        if {one["version"] for one in stored} == {definitions[holder].version} and await has_actors(store, holder):
-            found.append(unconverted_copies(holder))
-    return found
+async def _copies(store: StateStore, history: History, version: int, contained: Mapping[str, int]) -> list[Finding]:
+    """Return :func:`unconverted_copies` for a type of this store."""
+    raised = [
+        name
+        for name, current in contained.items()
+        if is_raised(history_in(await store.load(record_of(name)), name), current)
+    ]
+    return unconverted_copies(history, version, contained, raised)
 
 
 async def review(
@@ -297,11 +296,11 @@ async def review(
     """
     record = await store.load(record_of(actor_type))
     history = history_in(record, actor_type)
-    findings = history.findings(schema)
-    copies = await _copies(store, actor_type, definitions) if is_raised(history, schema["version"]) else []
+    contained = contained_states(actor_type, definitions)
+    findings = history.findings(schema) + await _copies(store, history, schema["version"], contained)
     if findings and not await has_actors(store, actor_type):
         history, findings = history.without_conflicts(schema), []
-    found = Review(record, history, findings + copies)
+    found = Review(record, history, findings)
     if any(one.method for one in findings):
         found = found.for_reminders(schema, await reminder_methods(store, actor_type))
     return found.after_approval(schema)
@@ -371,7 +370,7 @@ class SchemaGuard:
             if errors := found.errors(name, self._option):
                 raise _incompatible(errors)
             history, gaps = review_steps(found.history, schema)
-            history = history.starting(schema)
+            history = history.starting(schema).containing(schema["version"], contained_states(name, self.definitions))
             if await save(store, name, found.record, history):
                 for warning in found.warnings(name):
                     _log.warning("a class differs from its stored state: %s", warning)

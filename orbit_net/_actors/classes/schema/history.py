@@ -9,7 +9,8 @@ A history is stored either in a schema file (:mod:`.file`), or in the state stor
     {"format":1,"schemas":[{"shape":{…},"accepted":["3f9a…"]}],"started":"c01d…","epoch":2,"approved":["77b2…"]}
 
 The record may also have the field ``steps``, which lists for each earlier version the fields that the class's upgrade
-steps must convert (:class:`UpgradeStep`).
+steps must convert (:class:`UpgradeStep`). If the state contains those of other actor classes, the field ``contained``
+has their versions in each version of this one, as in ``{"2":{"Wallet":1}}``.
 """
 
 from __future__ import annotations
@@ -109,6 +110,7 @@ class History:
         epoch: A counter of the changes of ``started``. A migration is void if it changes.
         approved: The codes that an operator has accepted, and that no node has used yet.
         steps: The requirements on the conversion from each earlier version.
+        contained: For each version, the latest versions of the other actor classes' states that it was deployed with.
     """
 
     entries: tuple[Entry, ...] = ()
@@ -116,6 +118,7 @@ class History:
     epoch: int = 0
     approved: tuple[str, ...] = ()
     steps: Mapping[int, UpgradeStep] = field(default_factory=dict)
+    contained: Mapping[int, Mapping[str, int]] = field(default_factory=dict)
 
     @property
     def previous(self) -> ActorSchema | None:
@@ -204,7 +207,16 @@ class History:
         entries = [Entry(schema) if one.schema == schema else one for one in self.entries]
         if not self.has(schema):
             entries.append(Entry(schema))
-        return History(tuple(entries), digest(schema), self.epoch + 1, self.approved, self.steps)
+        return replace(self, entries=tuple(entries), started=digest(schema), epoch=self.epoch + 1)
+
+    def containing(self, version: int, states: Mapping[str, int]) -> History:
+        """Return the history after a ``version`` has started with other classes' ``states`` in its own."""
+        if not states:
+            return self
+        recorded = dict(self.contained.get(version, {}))
+        for name, current in states.items():
+            recorded[name] = max(current, recorded.get(name, 0))
+        return replace(self, contained={**self.contained, version: recorded})
 
     def migrated(self, schema: ActorSchema, *, has_unknown: bool, methods: Collection[str] | None) -> History:
         """Retire the schemas that no longer matter once all state has been rewritten in ``schema``.
@@ -255,7 +267,14 @@ class History:
     def encode(self) -> bytes:
         """Return the data of the record."""
         schemas = [one.to_json() for one in self.entries]
-        fields = {"schemas": schemas, "started": self.started, "epoch": self.epoch, "approved": self.approved}
+        fields: dict[str, Any] = {
+            "schemas": schemas,
+            "started": self.started,
+            "epoch": self.epoch,
+            "approved": self.approved,
+        }
+        if self.contained:
+            fields["contained"] = self.contained
         steps = self.step_fields()
         return json.dumps({"format": FORMAT, **fields, **steps}, separators=(",", ":")).encode()
 
@@ -345,6 +364,13 @@ def read_steps(stored: Mapping[str, Any]) -> dict[int, UpgradeStep]:
     return steps
 
 
+def _read_contained(stored: Mapping[str, Any]) -> dict[int, dict[str, int]]:
+    return {
+        int(version): {name: int(its_version) for name, its_version in states.items()}
+        for version, states in stored.get("contained", {}).items()
+    }
+
+
 def _fits(history: History) -> bool:
     return len(history.entries) <= MAX_SCHEMAS and len(history.encode()) <= MAX_BYTES
 
@@ -355,8 +381,14 @@ def decode_history(data: bytes) -> History:
         stored = read_json(data)
         if stored["format"] == FORMAT:
             entries = tuple(read_entry(one["shape"], one["accepted"]) for one in stored["schemas"])
-            steps = read_steps(stored)
-            return History(entries, str(stored["started"]), int(stored["epoch"]), tuple(stored["approved"]), steps)
+            return History(
+                entries,
+                str(stored["started"]),
+                int(stored["epoch"]),
+                tuple(stored["approved"]),
+                read_steps(stored),
+                _read_contained(stored),
+            )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         raise ValueError("it is damaged") from None
     raise ValueError(f"it has format {stored['format']!r:.20}, and this release reads only {FORMAT}")

@@ -4,6 +4,9 @@ The name of a class is part of each actor's ID. So after ``Wallet`` becomes ``Ac
 and the old one has no host. If the two also share the name of a field, the new type's calls are refused, until the
 old class is back, or an operator accepts the change. Unrelated classes too often share a method such as ``add``.
 
+A Raft group also knows which classes its voters have last started with. So it refuses any new class in the deployment
+that drops one with actors: their fields may have been renamed too.
+
 The check runs at a type's first call, and not when the node starts, because a program may register its classes late. A
 refusal is not cached, since the old type's node may only be down.
 """
@@ -38,13 +41,19 @@ def renaming(old: str, new: str) -> Finding:
 
 
 async def check_new_type(
-    store: StateStore, name: str, schema: ActorSchema, is_hosted: Callable[[str], bool], option: str = "--config FILE"
+    store: StateStore,
+    name: str,
+    schema: ActorSchema,
+    is_hosted: Callable[[str], bool],
+    option: str = "--config FILE",
+    was_deployed_last: Callable[[str], bool] = lambda old: False,
 ) -> None:
     """Raise :class:`Incompatible` if a type without records may be a renamed one. Raises the errors of the store."""
     if await has_records(store, name):
         return
     for old, history in (await _unhosted_histories(store, is_hosted)).items():
-        if history.previous is None or set(field_names(history.previous)).isdisjoint(field_names(schema)):
+        shares_field = history.previous is not None and bool(field_names(history.previous) & field_names(schema))
+        if not (shares_field or was_deployed_last(old)):
             continue
         finding = renaming(old, name)
         code = code_of_failures([finding])

@@ -69,7 +69,7 @@ RULES: Final = {
         "make a backup, since a rollback then needs a restore; on OrbitNodes, also stop the old nodes first",
     ),
     "removed-type": Rule(_WARNING, "an actor class is removed", _KEEP_TYPE),
-    "renamed-type": Rule(_FAILURE, "an actor class is removed, and a similar one is new", _KEEP_TYPE),
+    "renamed-type": Rule(_FAILURE, "an actor class is removed, and another is new", _KEEP_TYPE),
     "required": Rule(_FAILURE, "a field or parameter without a default is added", "give it a default"),
     "unreadable": Rule(_FAILURE, "a type, union or enum no longer reads some stored values", _CONVERT),
     "method": Rule(
@@ -113,8 +113,8 @@ RULES: Final = {
     ),
     "copied": Rule(
         _ERROR,
-        "schema_version is raised, but not that of a class whose state contains this one",
-        "raise the schema_version of that class too, and convert its copies in an upgrade step",
+        "the state contains that of another class, whose schema_version is raised",
+        "raise the schema_version of this class too, and convert its copies in an upgrade step",
     ),
 }
 

@@ -29,18 +29,34 @@ def is_raised(history: History, version: int) -> bool:
     return bool(history.entries) and all(one.schema["version"] < version for one in history.entries)
 
 
-def holders_of(name: str, definitions: Mapping[str, ActorDefinition]) -> list[str]:
-    """Return the other types whose state contains that of the type ``name``."""
-    return [
-        other
-        for other, one in sorted(definitions.items())
-        if other != name and name in states_in(one, [state_type_of(one.actor_class)])
-    ]
+def contained_states(name: str, definitions: Mapping[str, ActorDefinition]) -> dict[str, int]:
+    """Return the ``schema_version`` of each other actor class whose state is a part of that of the type ``name``."""
+    definition = definitions[name]
+    imported = states_in(definition, [state_type_of(definition.actor_class)])
+    return {
+        other: definitions[other].version if other in definitions else version
+        for other, version in imported.items()
+        if other != name
+    }
 
 
-def unconverted_copies(holder: str) -> Finding:
-    """Return the finding that the type ``holder`` keeps its version, although a state within its own does not."""
-    return Finding("copied", "state", f"the copies that the actors of {holder} have stored would not be converted")
+def unconverted_copies(
+    history: History, version: int, contained: Mapping[str, int], raised: Collection[str]
+) -> list[Finding]:
+    """Return a finding for each ``contained`` state that a type's actors of this ``version`` have in an earlier one.
+
+    A schema file does not record those versions, and neither did 0.14.0. Then the states count that this deployment
+    has ``raised``.
+    """
+    recorded = history.contained.get(version)
+    if recorded is not None:
+        stale = [name for name, current in contained.items() if recorded.get(name, current) < current]
+    elif history.last_schema(version) is not None:
+        stale = [name for name in contained if name in raised]
+    else:
+        stale = []
+    text = "its stored copies of the state of {} would be read as version {} without a conversion"
+    return [Finding("copied", "state", text.format(name, contained[name])) for name in sorted(stale)]
 
 
 def refused_calls(definition: ActorDefinition, methods: Iterable[str], raised: Collection[str]) -> list[Finding]:
