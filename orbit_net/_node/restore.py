@@ -11,7 +11,11 @@ from dataclasses import replace
 from hashlib import sha256
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
+from orbit_net._actors.replicated.rows import RECORD
+from orbit_net._actors.state.store import SCHEMAS
+from orbit_net._node.type_kinds import record_classes
 from orbit_net._operations.backup.raft_log import write_restored_log
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
@@ -47,7 +51,14 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
     _write_votes(backup, node, folder.transactions / "votes", bump)
     if backup.raft is not None and str(node) in backup.raft.voters:
         _write_raft(backup, backup.raft, node, folder.raft, bump)
+        record_classes(folder, _classes_in(backup))
     write_mark(folder.restoring, None)
+
+
+def _classes_in(backup: EmbeddedBackup) -> set[str]:
+    """Return the actor classes that the saved group has recorded."""
+    start = RECORD + SCHEMAS
+    return {unquote(row.removeprefix(start)) for row in backup.system.table if row.startswith(start)}
 
 
 def _prepare(folder: DataFolder) -> None:

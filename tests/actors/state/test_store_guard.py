@@ -192,9 +192,23 @@ async def test_switching_state_stores_is_rejected_until_the_state_is_copied(stor
 async def test_state_store_copy_is_rejected_if_the_original_was_used_afterwards(stores):
     before, after = stores.config("sqlite"), stores.config("postgres")
     await deposit(before, 100)
-    assert await run("state", "copy", before, after) == 0
+    assert await run("state", "copy", "--keep-source", before, after) == 0
     await deposit(before, 1)
     assert "a copy that was made before" in await rejection(after)
+
+
+@one_loop
+async def test_old_folder_does_not_serve_after_a_copy_until_its_store_is_accepted_again(stores):
+    before, after = stores.config("sqlite"), stores.config("sqlite", name="b")
+    await deposit(before, 100)
+    for _ in range(2):  # a copy can be repeated
+        assert await run("state", "copy", before, after) == 0
+    await deposit(after, 50)
+    reason = await rejection(before)
+    assert "whose actors were copied to the state store" in reason
+    assert await run("state", "accept", reason.split("accept ")[1].split()[0], "--config", before) == 0
+    async with running(before) as node:
+        assert await wallet(node).deposit(0) == 100
 
 
 @one_loop

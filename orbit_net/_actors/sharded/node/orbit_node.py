@@ -18,6 +18,7 @@ from orbit_net._actors.sharded.node.configuration.access import with_access_defa
 from orbit_net._actors.sharded.node.configuration.config import NodeConfig
 from orbit_net._actors.sharded.node.directories import PeerDirectory
 from orbit_net._actors.sharded.node.features.transactions import TransactionFeature
+from orbit_net._actors.sharded.node.folder import check_data_folder
 from orbit_net._actors.sharded.node.gates.join_gate import JoinGate
 from orbit_net._actors.sharded.node.gates.security_checks import (
     check_exposure,
@@ -49,7 +50,6 @@ from orbit_net._operations.traffic import LinkStates
 from orbit_net._rpc.server.background import jobs_of, serve_beside
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._rpc.server.signals import STOP_SIGNALS, SignalWatch, check_thread
-from orbit_net._transports.common.wal.folders import NODE, check_folder
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.errors import ConfigurationError, LocalProtocolError, OrbitError, StorageError
 from orbit_net.health import GrpcHealthService, HealthRegistry, OrbitHealthService
@@ -285,7 +285,7 @@ class OrbitNode(Openable):
         )
         await check_exposure(self.config)
         if self.config.folder is not None:
-            await run_to_completion(check_folder, Path(self.config.folder), NODE)
+            await run_to_completion(check_data_folder, Path(self.config.folder))
         self._links.open()
         # Metrics open first, so that they count everything.
         if self._page is None:

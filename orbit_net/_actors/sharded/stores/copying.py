@@ -6,8 +6,9 @@ interrupted run of the command has copied.
 The command fails before it copies anything if it notices that a node is still using the old store. After copying, it
 compares both stores, and fails if an actor has changed during the copy.
 
-A copy becomes outdated if a node runs the application on the old store again afterwards. If you then configure the copy
-as that node's store, the node rejects the copy.
+It then marks the old store, so that no node serves the outdated state from there, whatever its data folder has
+recorded. If you keep the old store or accept it again, the copy becomes outdated as soon as a node uses the old one. If
+you then configure the copy as that node's store, the node rejects the copy.
 
 A store that you restore from a backup gets a new identity, as a copy does. The restore records the new identity in each
 node's data folder.
@@ -78,7 +79,10 @@ async def _start_filling(target: BatchedStore) -> None:
 
 
 async def _finish_filling(target: BatchedStore, replaces: Mapping[str, int | None]) -> Identity:
-    return await update_identity(target, lambda old: replace(old or Identity(), incomplete=False).replacing(replaces))
+    def finished(old: Identity | None) -> Identity:
+        return replace(old or Identity(), incomplete=False, moved_to="").replacing(replaces)
+
+    return await update_identity(target, finished)
 
 
 async def _insert(target: BatchedStore, records: Sequence[Record]) -> None:
@@ -143,3 +147,10 @@ async def copy(source: BatchedStore, target: BatchedStore, *, notice: float = 0.
         )
     await _finish_filling(target, {} if original is None else {**original.replaces, original.id: original.generation})
     return count
+
+
+async def retire(source: BatchedStore, target: BatchedStore) -> None:
+    """Make all nodes reject a store that :func:`copy` has copied to ``target``. Raises :class:`StorageError`."""
+    successor = await read_identity(target)
+    assert successor is not None
+    await update_identity(source, lambda old: replace(old or Identity(), moved_to=successor.id))

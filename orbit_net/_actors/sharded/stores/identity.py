@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 IDENTITY: Final = "#store"
 ID_FORM: Final = re.compile("[0-9a-f]{16}")
 _FORMAT: Final = 1
+_OPTIONAL: Final = ("copied", "moved_to")
 _MAX_REPLACED: Final = 32
 _ATTEMPTS: Final = 16
 
@@ -43,6 +44,8 @@ class Identity:
             at which it was copied, or None if an operator has accepted the change.
         incomplete: Whether a copy or a restore into the store has started and not finished.
         copied: Whether the store was copied in this generation. It is written only if true.
+        moved_to: The ID of the verified copy that has replaced the store, so that no node may use it. It is written
+            only if there is one.
     """
 
     id: str = field(default_factory=lambda: token_hex(8))
@@ -50,10 +53,11 @@ class Identity:
     replaces: Mapping[str, int | None] = field(default_factory=dict)
     incomplete: bool = False
     copied: bool = False
+    moved_to: str = ""
 
     def encode(self) -> bytes:
         """Return the stored form."""
-        fields = {name: one for name, one in asdict(self).items() if name != "copied" or one}
+        fields = {name: one for name, one in asdict(self).items() if one or name not in _OPTIONAL}
         return write_json({"format": _FORMAT, **fields}).encode()
 
     def replacing(self, others: Mapping[str, int | None]) -> Identity:
@@ -69,7 +73,12 @@ def decode_identity(data: bytes, where: str) -> Identity:
         if stored["format"] > _FORMAT:
             raise Unusable(f"{where} has a newer format: use the version of orbit_net that wrote it")
         found = Identity(
-            stored["id"], stored["generation"], stored["replaces"], stored["incomplete"], "copied" in stored
+            stored["id"],
+            stored["generation"],
+            stored["replaces"],
+            stored["incomplete"],
+            "copied" in stored,
+            str(stored.get("moved_to", "")),
         )
         generations = [found.generation, *(one for one in found.replaces.values() if one is not None)]
         if ID_FORM.fullmatch(found.id) and all(type(one) is int for one in generations):
@@ -114,7 +123,7 @@ async def accept_store(store: BatchedStore, replaced: str) -> Identity:
 
     def change(old: Identity | None) -> Identity:
         if old is not None and not old.incomplete and (old.id == replaced or old.replaces.get(replaced, 0) is None):
-            return old
+            return replace(old, moved_to="")
         return renewed(old).replacing({replaced: None})
 
     return await update_identity(store, change)

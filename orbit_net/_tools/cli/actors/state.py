@@ -34,13 +34,16 @@ def copy(
     source: Annotated[Path, typer.Argument(metavar="FROM", help="The configuration of a node with the old store.")],
     target: Annotated[Path, typer.Argument(metavar="TO", help="The configuration of a node with the new store.")],
     *,
+    keep_source: Annotated[
+        bool, typer.Option("--keep-source", help="Let nodes go on using the old store, as for a copy to test with.")
+    ] = False,
     json: Json = False,
 ) -> None:
     """Copy the state and reminders of all durable actors to an empty store, and verify them.
 
     Stop the application first. The key space needs its nodes: run them without MODULE:OBJECT. The old store's
     actors stay, and an interrupted copy can be repeated. The environment applies to both configurations. Afterwards the
-    nodes accept the new store, and once they have used it, they reject the old one.
+    nodes accept the new store, and reject the old one until 'state accept' takes it back.
 
     Example::
 
@@ -48,7 +51,7 @@ def copy(
     """
     from orbit_net._tools.cli.actors import state_stores  # noqa: PLC0415 - it imports OrbitNode
 
-    count, names = state_stores.copy(source, target)
+    count, names = state_stores.copy(source, target, keep_source=keep_source)
     if json:
         print(json_format.dumps({"actors": count, "from": names[0], "to": names[1]}))
     else:

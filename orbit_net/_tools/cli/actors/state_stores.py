@@ -7,9 +7,11 @@ import anyio
 
 from orbit_net._actors.classes.schema.guard import approve
 from orbit_net._actors.sharded.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
+from orbit_net._actors.sharded.stores.batching import BatchedStore
 from orbit_net._actors.sharded.stores.copying import copy as copy_records
+from orbit_net._actors.sharded.stores.copying import retire
 from orbit_net._actors.sharded.stores.identity import accept_store
-from orbit_net._tools.cli.failure import CommandError
+from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import StorageError
 from orbit_net.node import NodeConfig
 
@@ -17,7 +19,7 @@ _NOTICE: Final = 1.5
 """Seconds in which a running node notices that its store is being copied. It checks once per second."""
 
 
-def copy(source: Path, target: Path) -> tuple[int, tuple[str, str]]:
+def copy(source: Path, target: Path, *, keep_source: bool) -> tuple[int, tuple[str, str]]:
     """Copy all actors between the stores of two configurations. Return their number, and the names of the stores."""
     old, new = NodeConfig.load(source), NodeConfig.load(target)
     _require_store(old, "copy")
@@ -25,9 +27,18 @@ def copy(source: Path, target: Path) -> tuple[int, tuple[str, str]]:
     async def run() -> tuple[int, tuple[str, str]]:
         async with new_store(old) as origin, new_store(new) as destination:
             count = await copy_records(origin, destination, notice=_NOTICE)
+            if not keep_source:
+                await _retire(origin, destination)
             return count, (origin.backend.name, destination.backend.name)
 
     return anyio.run(run)
+
+
+async def _retire(source: BatchedStore, target: BatchedStore) -> None:
+    try:
+        await retire(source, target)
+    except StorageError as error:  # the copy is complete, and no node saves to a store that takes no writes
+        print_lines([f"orbit-net: warning: cannot mark {source.backend.name} as copied, so remove it: {error}"])
 
 
 def accept_in_place_of(config: Path | None, replaced: str) -> tuple[str, str]:

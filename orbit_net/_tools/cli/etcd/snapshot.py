@@ -12,7 +12,7 @@ from orbit_net._actors.sharded.node.backup.file import Backup
 from orbit_net._actors.sharded.node.backup.recovery import BUMP
 from orbit_net._actors.sharded.node.backup.recovery import restore as restore_folder
 from orbit_net._actors.sharded.node.backup.revisions import with_bumped_revision
-from orbit_net._actors.sharded.node.store.backend import store_kind
+from orbit_net._actors.sharded.node.store.backend import StoreKind, store_kind
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded
@@ -111,6 +111,11 @@ def _embedded_node(config: Path | None, name: str | None, data: Path | None) -> 
         return NodeId(name), DataFolder(data)
     if name is None and data is None and config is not None:
         node = NodeConfig.load(config)
+        if node.peers or store_kind(node) is not StoreKind.SQLITE:
+            raise CommandError(
+                f"this is a backup of EmbeddedNode instances, but {config} configures an OrbitNode, which would start "
+                "without its actors. Nothing was restored. For an EmbeddedNode, pass its --name and its --data folder"
+            )
         if node.folder is not None:
             return node.node_id, DataFolder(node.folder)
     raise CommandError("this is a backup of EmbeddedNode instances: pass one node's --name and its --data folder")

@@ -32,6 +32,10 @@ if TYPE_CHECKING:
 _HARMLESS: Final = re.compile(r"\..*|lost\+found|Thumbs\.db|desktop\.ini|System Volume Information|\$RECYCLE\.BIN")
 """Files that operating systems, volumes and version control put into any folder."""
 _SHOWN: Final = 5
+ACTOR_CLASSES: Final = ".actors.json"
+"""The file in which the voter of a Raft group lists its actor classes."""
+HOSTS: Final = ".hosts.json"
+"""The file beside a vote log that lists the hosts of participants. An ``OrbitNode`` has ``homes/`` for that."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,13 +24,14 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.log.escape import printable
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.strict_json import write_json
+from orbit_net._transports.common.wal.folders import HOSTS
 from orbit_net._transports.transactions.core.records import REMOVED, Stored
 from orbit_net._transports.transactions.placement.retired import remedy_for_unlisted
 from orbit_net._transports.transactions.replicated.rows import moved_row, type_row
 from orbit_net._transports.transactions.replicated.unlisted import UnlistedTypes
 from orbit_net._transports.transactions.storage.disk import local_directory
 from orbit_net._transports.transactions.storage.hosts import GROUP
-from orbit_net._transports.transactions.storage.marks import HOSTS, REPLICATING, read_mark, write_mark
+from orbit_net._transports.transactions.storage.marks import REPLICATING, read_mark, write_mark
 from orbit_net.errors import ConfigurationError, OrbitError, RaftError
 
 if TYPE_CHECKING:

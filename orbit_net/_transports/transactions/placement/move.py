@@ -38,13 +38,13 @@ from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import instance
 from orbit_net._transports.common.directory.lookup import Lookup, check_resolver
-from orbit_net._transports.common.wal.folders import TRANSACTIONS, check_folder
+from orbit_net._transports.common.wal.folders import HOSTS, TRANSACTIONS, check_folder
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.placement.hosts_resolver import arguments_for_hosts
 from orbit_net._transports.transactions.placement.owners import LOOKUPS_PER_TURN, forms, owner_of
 from orbit_net._transports.transactions.storage.disk import DiskLog
 from orbit_net._transports.transactions.storage.hosts import GROUP, Host, read_hosts, write_hosts
-from orbit_net._transports.transactions.storage.marks import HOSTS, MOVING, PINNED, read_mark, write_mark
+from orbit_net._transports.transactions.storage.marks import MOVING, PINNED, read_mark, write_mark
 from orbit_net._transports.transactions.storage.starts import add_start, missing_mark, read_starts, read_steps
 from orbit_net.errors import ConfigurationError, StorageError
 from orbit_net.model import AddressableReference, NodeId

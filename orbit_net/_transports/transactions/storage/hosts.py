@@ -11,7 +11,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._transports.transactions.storage.marks import HOSTS, read_mark, write_mark
+from orbit_net._transports.common.wal.folders import HOSTS
+from orbit_net._transports.transactions.storage.marks import read_mark, write_mark
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:

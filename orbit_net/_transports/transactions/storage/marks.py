@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
 MOVING: Final = ".moving.json"
 PINNED: Final = ".pinned.json"
-HOSTS: Final = ".hosts.json"
 REPLICATING: Final = ".replicating.json"
 STARTS: Final = ".starts.json"
 _FORMAT: Final = 1

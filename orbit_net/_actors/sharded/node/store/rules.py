@@ -83,6 +83,15 @@ def check_record(store: str, found: Identity | None, recorded: Identity | None, 
             f"{_describe(store, found)}, and holds an unfinished copy or restore: "
             "repeat 'orbit-net state copy' or 'orbit-net snapshot restore'"
         )
+    _check_succeeds(store, found, recorded, has_saved=has_saved)
+    if found is not None and found.moved_to:
+        raise WrongStore(
+            f"{_describe(store, found)}, whose actors were copied to the state store {found.moved_to}. Configure that "
+            f"one. To go back, and lose what was saved there, run 'orbit-net state accept {found.id} --config OLD.toml'"
+        )
+
+
+def _check_succeeds(store: str, found: Identity | None, recorded: Identity | None, *, has_saved: bool) -> None:
     if recorded is None or (found is not None and found.id == recorded.id):
         return
     text = f"this node's actors are in the state store {recorded.id}, but {_describe(store, found)}"
