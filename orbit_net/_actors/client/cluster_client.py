@@ -247,7 +247,12 @@ class _ClientCaller(Caller):
         )
         invoker.use(gateways, credentials, self._tasks)
         self._gateways = invoker
-        scaled = replace(self.settings.channel_settings(), max_connections_per_subchannel=MAX_CONNECTIONS)
+        # With a channel's own backoff, of minutes, a watch would stay stale long after the calls have resumed.
+        scaled = replace(
+            self.settings.channel_settings(),
+            max_connections_per_subchannel=MAX_CONNECTIONS,
+            backoff=self.settings.backoff,
+        )
         readers = ChannelFactory(tls=channels.loaded, interceptors=interceptors, connector=connector, settings=scaled)
         self.states = RemoteStates(readers, lambda: invoker.targets, lambda: self._tasks.running)
 
