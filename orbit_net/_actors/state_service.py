@@ -118,6 +118,14 @@ class StateService(StateServiceBase):
     async def _load(self, reference: AddressableReference) -> Record | None:
         return None if await self._keeper.is_unused() else await self._keeper.store().load(id_of(reference))
 
+    async def _is_known(self, actor_type: str) -> bool:
+        """Return whether a node hosts a type, or has ever recorded its class."""
+        from orbit_net._actors.classes.schema.guard import record_of  # noqa: PLC0415 - see the class
+
+        if self._keeper.is_hosted(actor_type):
+            return True
+        return not await self._keeper.is_unused() and await self._keeper.store().load(record_of(actor_type)) is not None
+
     async def get_state(self, request: GetStateRequest) -> GetStateResponse:
         """Return an actor's record, which may be a tombstone."""
         store, reference = self._store(), _reference(request.id)
@@ -126,7 +134,10 @@ class StateService(StateServiceBase):
         with reading():
             record = await self._load(reference)
             if record is None:
-                raise GRPCError(Status.NOT_FOUND, f"{request.id} has no stored state or reminders")
+                text = f"{request.id} has no stored state or reminders"
+                if not await self._is_known(name := reference.addressable_type):
+                    text += f", and the type {name!r} is unknown: check its spelling"
+                raise GRPCError(Status.NOT_FOUND, text)
             return GetStateResponse(version=record.version, json=await describe(store, record))
 
     async def repair_state(self, request: RepairStateRequest) -> RepairStateResponse:

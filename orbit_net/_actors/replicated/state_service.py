@@ -110,6 +110,9 @@ class GroupStateService(StateService):
         participants = self._states.participants(reference.addressable_type)
         return await (super()._load(reference) if participants is None else participants.load(reference))
 
+    async def _is_known(self, actor_type: str) -> bool:
+        return self._states.participants(actor_type) is not None or await super()._is_known(actor_type)
+
     async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
         """Send the pages of a scan or a watch."""
         self._check_reader()

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from orbit_net._actors.state.store import Write
-from orbit_net._tools.cli.actors.state_actors import read_new_state
+from orbit_net._tools.cli.actors.state_actors import read_document
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net.actors import Actor
 from orbit_net.cli import main
@@ -155,7 +155,7 @@ async def test_actor_state_commands_do_not_create_a_store_that_the_node_does_not
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
 def test_state_put_command_reads_a_json_file_in_any_unicode_encoding(tmp_path, encoding):
     (file := tmp_path / "a.json").write_bytes('\r\n{"schema": 2,\r\n"state": {"é": 0.1}}\r\n'.encode(encoding))
-    new = read_new_state(f"@{file}", "A/a")
+    new = read_document(f"@{file}", "A/a").state
     assert (json.loads(new.json), new.schema) == ({"é": 0.1}, 2)
 
 
@@ -175,7 +175,7 @@ def test_state_put_command_reads_a_json_file_in_any_unicode_encoding(tmp_path, e
 )
 def test_state_put_command_rejects_an_invalid_json_document_with_the_cause(text, cause):
     with pytest.raises(CommandError, match=cause):
-        read_new_state(text, "A/a")
+        read_document(text, "A/a")
 
 
 @dataclass

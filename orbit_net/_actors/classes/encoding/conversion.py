@@ -178,9 +178,18 @@ def is_same(one: Any, other: Any) -> bool:
 
 
 def checked(
-    name: str, kinds: tuple[type, ...], convert: Callable[[Any], Any] | None = None, excluded: type | None = bool
+    name: str,
+    kinds: tuple[type, ...],
+    convert: Callable[[Any], Any] | None = None,
+    excluded: type | None = bool,
+    *,
+    form: str = "",
 ) -> Callable[[Any], Any]:
-    """Return a function that accepts instances of ``kinds`` except those of ``excluded``, and converts them."""
+    """Return a function that accepts instances of ``kinds`` except those of ``excluded``, and converts them.
+
+    ``form`` describes the valid values, for the error.
+    """
+    advice = f"; expected {form}" if form else ""
 
     def check(value: Any) -> Any:
         if not isinstance(value, kinds) or type(value) is excluded:
@@ -190,6 +199,6 @@ def checked(
         except Mismatch:
             raise
         except Exception as error:  # constructors and parsers raise many kinds, whose texts quote the value
-            raise Mismatch(f"the {type(value).__name__} is not a valid {name}") from error
+            raise Mismatch(f"the {type(value).__name__} is not a valid {name}{advice}") from error
 
     return check

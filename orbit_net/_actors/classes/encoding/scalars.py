@@ -24,6 +24,12 @@ Result = TypeVar("Result")
 
 _LEAVES: Final = frozenset({str, int, bool, NoneType})
 
+_FORMS: Final[Mapping[type, str]] = {
+    UUID: "32 hexadecimal digits, with or without hyphens",
+    datetime: "ISO 8601, such as 2026-01-31T09:00:00+01:00",
+    date: "ISO 8601, such as 2026-01-31",
+    time: "ISO 8601, such as 09:00:00",
+}
 _accepts_offsets: Final = ContextVar("orbit_net_accepts_offsets", default=False)
 
 
@@ -47,7 +53,8 @@ def _plain(kind: type, convert: Callable[[Any], Any] | None = None) -> Converter
 def _text(
     kind: type, write: Callable[[Any], str], read: Callable[[str], Any], excluded: type | None = None
 ) -> Converter:
-    return Converter(checked(kind.__name__, (kind,), write, excluded), checked(f"{kind.__name__} string", (str,), read))
+    decode = checked(f"{kind.__name__} string", (str,), read, form=_FORMS[kind])
+    return Converter(checked(kind.__name__, (kind,), write, excluded), decode)
 
 
 def _float(value: float) -> float:
@@ -81,7 +88,7 @@ def _write_decimal(value: Any) -> Any:
     return str(value) if active is None else active.decimal_text(value)
 
 
-_read_any_decimal: Final = checked("Decimal string", (str, int, float), _decimal)
+_read_any_decimal: Final = checked("Decimal string", (str, int, float), _decimal, form="a number, such as 12.50")
 
 
 def _read_decimal(value: Any) -> Any:

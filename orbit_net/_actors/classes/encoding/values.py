@@ -63,6 +63,7 @@ _COLLECTIONS: Final[Mapping[Any, type]] = {
     collections.abc.Set: frozenset,
     collections.abc.MutableSet: set,
 }
+_MAX_LISTED: Final = 10
 _MAPPINGS: Final[Mapping[Any, type]] = {
     dict: dict,
     Counter: Counter,
@@ -152,7 +153,8 @@ class Converters:
             values = (str, int, float, bool)
             if not all(isinstance(member.value, values) for member in kind):
                 raise ConfigurationError(f"the values of the enum {name} must be strings or numbers")
-            return Converter(checked(name, (kind,), lambda member: member.value), checked(name, values, kind, None))
+            decode = checked(name, values, kind, None, form=_listed([member.value for member in kind]))
+            return Converter(checked(name, (kind,), lambda member: member.value), decode)
         if is_message(kind):
             return of_message(kind, stored=self._stored)
         if is_typed_dict(kind):
@@ -258,6 +260,11 @@ def _unsupported(annotation: Any) -> ConfigurationError:
         instead = "a dataclass that is not generic"
     advice = instead or "a dataclass, a protobuf message, an enum, a scalar or a container of these"
     return ConfigurationError(f"the type {annotation!r} cannot be converted to JSON; use {advice}")
+
+
+def _listed(values: list[Any]) -> str:
+    shown = ", ".join(map(repr, values[:_MAX_LISTED]))
+    return f"one of {shown}, …" if len(values) > _MAX_LISTED else f"one of {shown}"
 
 
 def _literal(members: tuple[Any, ...]) -> Converter:

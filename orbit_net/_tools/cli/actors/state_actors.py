@@ -56,7 +56,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import isfinite
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import anyio
 import typer
@@ -211,21 +211,36 @@ def put(
     connection: ConnectionOptions,
     *,
     if_version: IfVersion = None,
+    force: Annotated[
+        bool, typer.Option("--force", help='Ignore the "version" of the document, as when you undo a repair.')
+    ] = False,
     key_type: KeyTypeOption = KeyType.STRING,
     json: Json = False,
 ) -> None:
     """Replace an actor's whole state with the field "state" of a document, if the actor's class accepts it.
 
-    An active actor is deactivated first. Its reminders and idempotency keys stay as they are stored, whatever the
-    document has.
+    The document's "version" is the default of --if-version, so a later change of the actor is not erased. An active
+    actor is deactivated first. Its reminders and idempotency keys stay as they are stored, whatever the document has.
 
     Example::
 
-        orbit-net state put --plaintext localhost:50051 Wallet/ann @ann.json --if-version 7
+        orbit-net state put --plaintext localhost:50051 Wallet/ann @ann.json
     """
     name = id_of(reference_in(actor, key_type))
-    request = RepairStateRequest(id=name, if_version=if_version, put=read_new_state(document, name))
-    _repair(target, connection, request, "Replaced the state", json=json)
+    if force and if_version is not None:
+        raise CommandError("--force excludes --if-version", 2)
+    edited = read_document(document, name)
+    is_implied = if_version is None and not force and edited.version is not None
+    request = RepairStateRequest(id=name, if_version=edited.version if is_implied else if_version, put=edited.state)
+    try:
+        _repair(target, connection, request, "Replaced the state", json=json)
+    except RpcError as error:
+        if is_implied and error.status is Status.ABORTED:
+            advice = "show the actor again and repeat your edit, or pass --force to erase its later changes"
+            raise RpcError(
+                error.status, f'{error.message}, which is the "version" of the document; {advice}'
+            ) from error
+        raise
 
 
 def delete(
@@ -352,8 +367,15 @@ def document_of(actor: str, response: GetStateResponse) -> dict[str, Any]:
     return document
 
 
-def read_new_state(source: str, actor: str) -> NewState:
-    """Return the state in a document, given as text, ``@FILE`` or ``-``. Raises :class:`CommandError`."""
+class EditedDocument(NamedTuple):
+    """A new state, and the version of the record from which it was edited, if that is known."""
+
+    state: NewState
+    version: int | None
+
+
+def read_document(source: str, actor: str) -> EditedDocument:
+    """Return the content of a document, given as text, ``@FILE`` or ``-``. Raises :class:`CommandError`."""
     name, document = _parse(source)
     if not isinstance(document, dict) or "state" not in document:
         raise CommandError(f"""{name} must be an object with the field "state", as 'state show --json' prints it""", 2)
@@ -361,14 +383,20 @@ def read_new_state(source: str, actor: str) -> NewState:
         raise CommandError(f'{name} has the unknown field {unknown[0]!r}; the fields of the state belong in "state"', 2)
     if document.get("id", actor) != actor:
         raise CommandError(
-            f'{name} is that of {document["id"]}; to put its state into {actor}, remove its field "id"', 2
+            f'{name} is that of {document["id"]}; to put its state into {actor}, remove its fields "id" and "version"',
+            2,
         )
     schema = document.get("schema", 0)
     if "schema" in document and (type(schema) is not int or not 0 < schema < 1 << 32):
         raise CommandError(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
+    version = document.get("version")
+    if version is not None and (type(version) is not int or not 0 <= version < 1 << 63):
+        raise CommandError(
+            f"the field \"version\" of {name} is {version!r:.40}; it must be a number of 'state show'", 2
+        )
     if document.get("reminders"):
         print_lines(['orbit-net: the field "reminders" is ignored; the actor keeps those that it has'])
-    return NewState(json=_with_all_digits(document["state"]), schema=schema)
+    return EditedDocument(NewState(json=_with_all_digits(document["state"]), schema=schema), version)
 
 
 def _with_all_digits(value: Any) -> str:

@@ -5,6 +5,7 @@ from typing import Annotated
 import anyio
 import typer
 
+from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.output import print_json
 from orbit_net._tools.cli.etcd.session import NEEDS_GROUP, ClusterTarget, any_member, find_member, leader, members_of
@@ -34,12 +35,13 @@ def run(
     if json:
         print_json(answer)
     else:
-        print(f"Leadership transferred from {before:x} to {after:x}")
+        print(printable(f"Leadership transferred from {before} to {after}"))
 
 
-async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[int, int, MoveLeaderResponse]:
+async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[str, str, MoveLeaderResponse]:
     async with any_member(target, connection, needs=NEEDS_GROUP) as channel:
-        member = find_member(await members_of(channel, connection), name)
+        members = await members_of(channel, connection)
+        member = find_member(members, name)
         async with leader(channel, connection) as (leading, before):
             request = MoveLeaderRequest(target_id=member.id)
             try:
@@ -49,4 +51,5 @@ async def _move(target: str, name: str, connection: ConnectionOptions) -> tuple[
                     raise
                 # TARGET may be the node on this machine. Unlike etcd, it forwards the request to the leader.
                 answer = await MaintenanceStub(channel, **connection.for_calls()).move_leader(request)
-            return before, member.id, answer
+            names = {each.id: each.name for each in members}
+            return names.get(before) or f"{before:x}", member.name, answer
