@@ -26,6 +26,7 @@ from orbit_net.proto.orbit.node import (
     ListActorsRequest,
     ListActorsResponse,
     ListedActor,
+    ListedReminder,
     MigrateStateRequest,
     MigrateStateResponse,
     ReadStatesRequest,
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
 
 _log: Final = logging.getLogger("orbit_net.node")
 
+_PAGE_BYTES: Final = 1_024 * 1_024
+"""Bytes of records after which a page of failing reminders ends. With one more, it fits the limit of a message."""
 _TOKEN: Final = re.compile(r"([0-9]{1,18})(f?u?):([!-~]+|[!-~]*\x7f)")
 
 
@@ -104,8 +107,9 @@ class StateService(StateServiceBase):
             return ListActorsResponse()
         with reading():
             found, after = await self._list(request.type, request.prefix, request.page_token, limit)
-        actors = [ListedActor(id=one.actor, version=one.version, size=one.size, due=one.due) for one in found]
-        return ListActorsResponse(actors=actors, next_page_token=after)
+        if request.failing:
+            return _failing_page(found, after)
+        return ListActorsResponse(actors=list(map(_listed, found)), next_page_token=after)
 
     def _check_reader(self) -> None:
         self._store()
@@ -280,6 +284,28 @@ class StateService(StateServiceBase):
         except GRPCError as error:
             return error.message or error.status.name
         return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
+
+
+def _listed(one: Listed) -> ListedActor:
+    return ListedActor(id=one.actor, version=one.version, size=one.size, due=one.due)
+
+
+def _failing_page(found: Sequence[Listed], after: str) -> ListActorsResponse:
+    """Return those actors of a page that have failing reminders."""
+    actors: list[ListedActor] = []
+    size = 0
+    for one in found:
+        if not one.failing:
+            continue
+        if size >= _PAGE_BYTES:
+            return ListActorsResponse(actors=actors, next_page_token=actors[-1].id)
+        actor = _listed(one)
+        actor.failing = [
+            ListedReminder(name=each.name, failures=each.failures, last_failure=each.error) for each in one.failing
+        ]
+        actors.append(actor)
+        size += one.size
+    return ListActorsResponse(actors=actors, next_page_token=after)
 
 
 def _reference(actor: str) -> AddressableReference:

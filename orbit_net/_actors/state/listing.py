@@ -6,6 +6,7 @@ import re
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias
 
+from orbit_net._actors.state.failing import failing_in
 from orbit_net._actors.state.ids import actor_of, id_of, reference_of
 from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import invalid_argument
@@ -15,6 +16,7 @@ from orbit_net.model import AddressableReference, Int32Key, NoKey, StringKey
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from orbit_net._actors.state.failing import FailingReminder
     from orbit_net._actors.state.store import Record, StateStore
 
 PlainKey: TypeAlias = str | int | Int32Key | None
@@ -32,6 +34,7 @@ class Listed(NamedTuple):
     version: int
     size: int
     due: int | None
+    failing: tuple[FailingReminder, ...] = ()
 
 
 def may_lack_state(record: Record) -> bool:
@@ -60,7 +63,7 @@ async def list_actors(
 
     def add(record: Record) -> None:
         if not is_tombstone(record) and actor_of(record.actor) is not None:
-            found.append(Listed(record.actor, record.version, len(record.data), record.due))
+            found.append(Listed(record.actor, record.version, len(record.data), record.due, failing_in(record)))
 
     start = ""
     if actor_type:

@@ -47,7 +47,7 @@ FILES: tuple[bytes, ...] = (
     b".orbit.node.StatePart(\x010\x01b\x06proto3",
     # orbit/node/operator.proto
     b"\x0a\x19orbit/node/operator.proto\x12\x0aorbit.node\",\x0a\x10GetReportRequest\x12\x18\x0a\x07refresh\x18\x01 "
-    b"\x01(\x08R\x07refresh\"\xe0\x05\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12"
+    b"\x01(\x08R\x07refresh\"\xd1\x06\x0a\x11GetReportResponse\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12"
     b"\x1c\x0a\x09namespace\x18\x02 \x01(\x09R\x09namespace\x12\x18\x0a\x07version\x18\x03 \x01(\x09R\x07version\x12"
     b"\x18\x0a\x07address\x18\x04 \x01(\x09R\x07address\x12\x16\x0a\x06uptime\x18\x05 \x01(\x01R\x06uptime\x12+\x0a"
     b"\x05phase\x18\x06 \x01(\x0e2\x15.orbit.node.NodePhaseR\x05phase\x12\x1b\x0a\x09not_ready\x18\x07 \x03(\x09R\x08n"
@@ -58,24 +58,29 @@ FILES: tuple[bytes, ...] = (
     b".TransactionReportR\x0ctransactions\x12\x1a\x0a\x08degraded\x18\x14 \x03(\x09R\x08degraded\x12\x1a\x0a\x08warnin"
     b"gs\x18\x15 \x03(\x09R\x08warnings\x12-\x0a\x05store\x18\x16 \x01(\x0b2\x17.orbit.node.StoreReportR\x05store\x12"
     b"\x16\x0a\x06serves\x18\x17 \x01(\x08R\x06serves\x12-\x0a\x05reach\x18\x18 \x01(\x0b2\x17.orbit.node.ReachReportR"
-    b"\x05reach\x12\x1a\x0a\x08embedded\x18\x19 \x01(\x08R\x08embedded\"d\x0a\x0bReachReport\x127\x0a\x07failing\x18"
-    b"\x01 \x03(\x0b2\x1d.orbit.node.FailingPeerReportR\x07failing\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09with"
-    b"drawn\"`\x0a\x11FailingPeerReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18"
-    b"\x02 \x01(\x09R\x07address\x12\x18\x0a\x07seconds\x18\x03 \x01(\x01R\x07seconds\"\xb4\x01\x0a\x0bStoreReport\x12"
-    b"\x12\x0a\x04name\x18\x01 \x01(\x09R\x04name\x12\x1a\x0a\x08identity\x18\x02 \x01(\x09R\x08identity\x12\x1a\x0a"
-    b"\x08recorded\x18\x03 \x01(\x08R\x08recorded\x12\x18\x0a\x07serving\x18\x04 \x01(\x08R\x07serving\x12\x16\x0a\x06"
-    b"health\x18\x05 \x01(\x09R\x06health\x12'\x0a\x0fwithdrawn_types\x18\x06 \x03(\x09R\x0ewithdrawnTypes\"\xdc\x02"
-    b"\x0a\x0aRaftReport\x12\x12\x0a\x04role\x18\x01 \x01(\x09R\x04role\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term"
-    b"\x12\x16\x0a\x06leader\x18\x03 \x01(\x09R\x06leader\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex"
-    b"\x12!\x0a\x0ccommit_index\x18\x05 \x01(\x04R\x0bcommitIndex\x12#\x0a\x0dapplied_index\x18\x06 \x01(\x04R\x0cappl"
-    b"iedIndex\x126\x0a\x07members\x18\x07 \x03(\x0b2\x1c.orbit.node.RaftMemberReportR\x07members\x12\x1f\x0a\x0bcatch"
-    b"ing_up\x18\x08 \x01(\x08R\x0acatchingUp\x12)\x0a\x10idempotency_keys\x18\x09 \x01(\x04R\x0fidempotencyKeys\x12#"
-    b"\x0a\x0dkey_retention\x18\x0a \x01(\x04R\x0ckeyRetention\"|\x0a\x10RaftMemberReport\x12\x17\x0a\x07node_id\x18"
-    b"\x01 \x01(\x09R\x06nodeId\x12\x14\x0a\x05votes\x18\x02 \x01(\x08R\x05votes\x12\x1f\x0a\x0bmatch_index\x18\x03 "
-    b"\x01(\x04R\x0amatchIndex\x12\x18\x0a\x07address\x18\x04 \x01(\x09R\x07address\"z\x0a\x0cMemberReport\x12\x17\x0a"
-    b"\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18\x02 \x01(\x09R\x07address\x12\x16\x0a\x06sta"
-    b"tus\x18\x03 \x01(\x09R\x06status\x12\x1f\x0a\x0bactor_types\x18\x04 \x03(\x09R\x0aactorTypes\"\xb7\x01\x0a\x0aLi"
-    b"nkReport\x12\x16\x0a\x06target\x18\x01 \x01(\x09R\x06target\x12\x14\x0a\x05state\x18\x02 \x01(\x09R\x05state\x12"
+    b"\x05reach\x12\x1a\x0a\x08embedded\x18\x19 \x01(\x08R\x08embedded\x126\x0a\x06stored\x18\x1a \x03(\x0b2\x1e.orbit"
+    b".node.StoredActorsReportR\x06stored\x12&\x0a\x0cclock_offset\x18\x1b \x01(\x01H\x00R\x0bclockOffset\x88\x01\x01B"
+    b"\x0f\x0a\x0d_clock_offset\"\xba\x01\x0a\x12StoredActorsReport\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12"
+    b"\x1b\x0a\x06actors\x18\x02 \x01(\x04H\x00R\x06actors\x88\x01\x01\x12\x17\x0a\x04size\x18\x03 \x01(\x04H\x01R\x04"
+    b"size\x88\x01\x01\x120\x0a\x11failing_reminders\x18\x04 \x01(\x04H\x02R\x10failingReminders\x88\x01\x01B\x09\x0a"
+    b"\x07_actorsB\x07\x0a\x05_sizeB\x14\x0a\x12_failing_reminders\"d\x0a\x0bReachReport\x127\x0a\x07failing\x18\x01 "
+    b"\x03(\x0b2\x1d.orbit.node.FailingPeerReportR\x07failing\x12\x1c\x0a\x09withdrawn\x18\x02 \x01(\x08R\x09withdrawn"
+    b"\"`\x0a\x11FailingPeerReport\x12\x17\x0a\x07node_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18\x02 "
+    b"\x01(\x09R\x07address\x12\x18\x0a\x07seconds\x18\x03 \x01(\x01R\x07seconds\"\xb4\x01\x0a\x0bStoreReport\x12\x12"
+    b"\x0a\x04name\x18\x01 \x01(\x09R\x04name\x12\x1a\x0a\x08identity\x18\x02 \x01(\x09R\x08identity\x12\x1a\x0a\x08re"
+    b"corded\x18\x03 \x01(\x08R\x08recorded\x12\x18\x0a\x07serving\x18\x04 \x01(\x08R\x07serving\x12\x16\x0a\x06health"
+    b"\x18\x05 \x01(\x09R\x06health\x12'\x0a\x0fwithdrawn_types\x18\x06 \x03(\x09R\x0ewithdrawnTypes\"\xdc\x02\x0a\x0a"
+    b"RaftReport\x12\x12\x0a\x04role\x18\x01 \x01(\x09R\x04role\x12\x12\x0a\x04term\x18\x02 \x01(\x04R\x04term\x12\x16"
+    b"\x0a\x06leader\x18\x03 \x01(\x09R\x06leader\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12!\x0a"
+    b"\x0ccommit_index\x18\x05 \x01(\x04R\x0bcommitIndex\x12#\x0a\x0dapplied_index\x18\x06 \x01(\x04R\x0cappliedIndex"
+    b"\x126\x0a\x07members\x18\x07 \x03(\x0b2\x1c.orbit.node.RaftMemberReportR\x07members\x12\x1f\x0a\x0bcatching_up"
+    b"\x18\x08 \x01(\x08R\x0acatchingUp\x12)\x0a\x10idempotency_keys\x18\x09 \x01(\x04R\x0fidempotencyKeys\x12#\x0a"
+    b"\x0dkey_retention\x18\x0a \x01(\x04R\x0ckeyRetention\"|\x0a\x10RaftMemberReport\x12\x17\x0a\x07node_id\x18\x01 "
+    b"\x01(\x09R\x06nodeId\x12\x14\x0a\x05votes\x18\x02 \x01(\x08R\x05votes\x12\x1f\x0a\x0bmatch_index\x18\x03 \x01("
+    b"\x04R\x0amatchIndex\x12\x18\x0a\x07address\x18\x04 \x01(\x09R\x07address\"z\x0a\x0cMemberReport\x12\x17\x0a\x07n"
+    b"ode_id\x18\x01 \x01(\x09R\x06nodeId\x12\x18\x0a\x07address\x18\x02 \x01(\x09R\x07address\x12\x16\x0a\x06status"
+    b"\x18\x03 \x01(\x09R\x06status\x12\x1f\x0a\x0bactor_types\x18\x04 \x03(\x09R\x0aactorTypes\"\xb7\x01\x0a\x0aLinkR"
+    b"eport\x12\x16\x0a\x06target\x18\x01 \x01(\x09R\x06target\x12\x14\x0a\x05state\x18\x02 \x01(\x09R\x05state\x12"
     b"\x18\x0a\x07breaker\x18\x03 \x01(\x09R\x07breaker\x12\x14\x0a\x05calls\x18\x04 \x01(\x04R\x05calls\x12\x16\x0a"
     b"\x06errors\x18\x05 \x01(\x04R\x06errors\x123\x0a\x07latency\x18\x06 \x01(\x0b2\x19.orbit.node.LatencyReportR\x07"
     b"latency\"\xd0\x01\x0a\x0cMethodReport\x12\x16\x0a\x06method\x18\x01 \x01(\x09R\x06method\x129\x0a\x05calls\x18"
@@ -116,24 +121,27 @@ FILES: tuple[bytes, ...] = (
     b"tionResponse\x12<\x0a\x05Drain\x12\x18.orbit.node.DrainRequest\x1a\x19.orbit.node.DrainResponse\x12N\x0a\x0bChan"
     b"geGroup\x12\x1e.orbit.node.ChangeGroupRequest\x1a\x1f.orbit.node.ChangeGroupResponseb\x06proto3",
     # orbit/node/state.proto
-    b"\x0a\x16orbit/node/state.proto\x12\x0aorbit.node\"{\x0a\x11ListActorsRequest\x12\x12\x0a\x04type\x18\x01 \x01("
-    b"\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x1b\x0a\x09page_size\x18\x03 \x01(\x0dR\x08"
-    b"pageSize\x12\x1d\x0a\x0apage_token\x18\x04 \x01(\x09R\x09pageToken\"m\x0a\x12ListActorsResponse\x12/\x0a\x06acto"
-    b"rs\x18\x01 \x03(\x0b2\x17.orbit.node.ListedActorR\x06actors\x12&\x0a\x0fnext_page_token\x18\x02 \x01(\x09R\x0dne"
-    b"xtPageToken\"j\x0a\x0bListedActor\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x18\x0a\x07version\x18\x02 \x01"
-    b"(\x03R\x07version\x12\x12\x0a\x04size\x18\x03 \x01(\x0dR\x04size\x12\x15\x0a\x03due\x18\x04 \x01(\x03H\x00R\x03d"
-    b"ue\x88\x01\x01B\x06\x0a\x04_due\"!\x0a\x0fGetStateRequest\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\"@\x0a\x10G"
-    b"etStateResponse\x12\x18\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x12\x0a\x04json\x18\x02 \x01(\x09R\x04j"
-    b"son\"\xd0\x01\x0a\x12RepairStateRequest\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\"\x0a\x0aif_version\x18"
-    b"\x02 \x01(\x03H\x01R\x09ifVersion\x88\x01\x01\x12(\x0a\x03put\x18\x03 \x01(\x0b2\x14.orbit.node.NewStateH\x00R"
-    b"\x03put\x12\x18\x0a\x06delete\x18\x04 \x01(\x08H\x00R\x06delete\x12)\x0a\x0fcancel_reminder\x18\x05 \x01(\x09H"
-    b"\x00R\x0ecancelReminderB\x08\x0a\x06changeB\x0d\x0a\x0b_if_version\"6\x0a\x08NewState\x12\x12\x0a\x04json\x18"
-    b"\x01 \x01(\x09R\x04json\x12\x16\x0a\x06schema\x18\x02 \x01(\x0dR\x06schema\"M\x0a\x13RepairStateResponse\x12\x18"
-    b"\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x1c\x0a\x09discarded\x18\x02 \x03(\x09R\x09discarded\"<\x0a"
-    b"\x12CheckSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04json\x18\x02 \x01(\x09R\x04"
-    b"json\"e\x0a\x13CheckSchemaResponse\x12\x16\x0a\x06errors\x18\x01 \x03(\x09R\x06errors\x12\x1a\x0a\x08warnings"
-    b"\x18\x02 \x03(\x09R\x08warnings\x12\x1a\x0a\x08deployed\x18\x03 \x01(\x09R\x08deployed\"H\x0a\x13MigrateStateReq"
-    b"uest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\""
+    b"\x0a\x16orbit/node/state.proto\x12\x0aorbit.node\"\x95\x01\x0a\x11ListActorsRequest\x12\x12\x0a\x04type\x18\x01 "
+    b"\x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R\x06prefix\x12\x1b\x0a\x09page_size\x18\x03 \x01(\x0d"
+    b"R\x08pageSize\x12\x1d\x0a\x0apage_token\x18\x04 \x01(\x09R\x09pageToken\x12\x18\x0a\x07failing\x18\x05 \x01(\x08"
+    b"R\x07failing\"m\x0a\x12ListActorsResponse\x12/\x0a\x06actors\x18\x01 \x03(\x0b2\x17.orbit.node.ListedActorR\x06a"
+    b"ctors\x12&\x0a\x0fnext_page_token\x18\x02 \x01(\x09R\x0dnextPageToken\"\xa0\x01\x0a\x0bListedActor\x12\x0e\x0a"
+    b"\x02id\x18\x01 \x01(\x09R\x02id\x12\x18\x0a\x07version\x18\x02 \x01(\x03R\x07version\x12\x12\x0a\x04size\x18\x03"
+    b" \x01(\x0dR\x04size\x12\x15\x0a\x03due\x18\x04 \x01(\x03H\x00R\x03due\x88\x01\x01\x124\x0a\x07failing\x18\x05 "
+    b"\x03(\x0b2\x1a.orbit.node.ListedReminderR\x07failingB\x06\x0a\x04_due\"c\x0a\x0eListedReminder\x12\x12\x0a\x04na"
+    b"me\x18\x01 \x01(\x09R\x04name\x12\x1a\x0a\x08failures\x18\x02 \x01(\x04R\x08failures\x12!\x0a\x0clast_failure"
+    b"\x18\x03 \x01(\x09R\x0blastFailure\"!\x0a\x0fGetStateRequest\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\"@\x0a"
+    b"\x10GetStateResponse\x12\x18\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x12\x0a\x04json\x18\x02 \x01(\x09R"
+    b"\x04json\"\xd0\x01\x0a\x12RepairStateRequest\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\"\x0a\x0aif_version"
+    b"\x18\x02 \x01(\x03H\x01R\x09ifVersion\x88\x01\x01\x12(\x0a\x03put\x18\x03 \x01(\x0b2\x14.orbit.node.NewStateH"
+    b"\x00R\x03put\x12\x18\x0a\x06delete\x18\x04 \x01(\x08H\x00R\x06delete\x12)\x0a\x0fcancel_reminder\x18\x05 \x01("
+    b"\x09H\x00R\x0ecancelReminderB\x08\x0a\x06changeB\x0d\x0a\x0b_if_version\"6\x0a\x08NewState\x12\x12\x0a\x04json"
+    b"\x18\x01 \x01(\x09R\x04json\x12\x16\x0a\x06schema\x18\x02 \x01(\x0dR\x06schema\"M\x0a\x13RepairStateResponse\x12"
+    b"\x18\x0a\x07version\x18\x01 \x01(\x03R\x07version\x12\x1c\x0a\x09discarded\x18\x02 \x03(\x09R\x09discarded\"<"
+    b"\x0a\x12CheckSchemaRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x12\x0a\x04json\x18\x02 \x01(\x09R"
+    b"\x04json\"e\x0a\x13CheckSchemaResponse\x12\x16\x0a\x06errors\x18\x01 \x03(\x09R\x06errors\x12\x1a\x0a\x08warning"
+    b"s\x18\x02 \x03(\x09R\x08warnings\x12\x1a\x0a\x08deployed\x18\x03 \x01(\x09R\x08deployed\"H\x0a\x13MigrateStateRe"
+    b"quest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x1d\x0a\x0apage_token\x18\x02 \x01(\x09R\x09pageToken\""
     b"\xe0\x01\x0a\x14MigrateStateResponse\x12\x18\x0a\x07checked\x18\x01 \x01(\x0dR\x07checked\x12\x1a\x0a\x08migrate"
     b"d\x18\x02 \x01(\x0dR\x08migrated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_to"
     b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\x12%"
@@ -224,7 +232,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.HomesService.AcceptLoss': 'Makes the node the home of shards whose state is lost, with the states that follow, if any.',
     'orbit.node.HomesService.Backup': "Takes the node's part of a backup in four steps: hold new transactions, reject votes, capture the state, resume and\nsend it. Each request starts a step. The first three get one empty part each as their response, and the caller\nstarts a step only when all nodes have responded to the one before. The node also resumes when the call ends.",
     'orbit.node.GetReportRequest': "Requests a node's status.",
-    'orbit.node.GetReportRequest.refresh': 'Whether the node first reads the stored schemas, so that its warnings about them are current.',
+    'orbit.node.GetReportRequest.refresh': 'Whether the node first reads the stored schemas, so that its warnings about them are current, and reports\n`stored` and `clock_offset`.',
     'orbit.node.GetReportResponse': "A node's own status. Counters are cumulative since its start, so a rate needs two reports.",
     'orbit.node.GetReportResponse.node_id': "The node's name.",
     'orbit.node.GetReportResponse.namespace': 'The namespace of the name.',
@@ -245,6 +253,13 @@ COMMENTS: dict[str, str] = {
     'orbit.node.GetReportResponse.serves': 'Whether it serves calls. It may do so although it is not ready, as a learner does.',
     'orbit.node.GetReportResponse.reach': 'Its connections with the other nodes; absent if it does not check them: with a static directory.',
     'orbit.node.GetReportResponse.embedded': 'Whether it is an `EmbeddedNode`. That reports no links, and counts calls and ended transactions only for a minute\nafter each report.',
+    'orbit.node.GetReportResponse.stored': 'The stored actors of the whole cluster, by type.',
+    'orbit.node.GetReportResponse.clock_offset': 'The seconds by which its clock is ahead of a majority of the Raft voters; absent if no other voter has responded.',
+    'orbit.node.StoredActorsReport': 'The stored actors of one type. A figure is absent if the node has not counted it.',
+    'orbit.node.StoredActorsReport.type': 'The type.',
+    'orbit.node.StoredActorsReport.actors': 'The number of actors. Only the member of a Raft group counts them.',
+    'orbit.node.StoredActorsReport.size': 'The size of their records, in bytes.',
+    'orbit.node.StoredActorsReport.failing_reminders': 'Their reminders with two failures or more.',
     'orbit.node.ReachReport': 'Whether a node and its peers can connect to each other.',
     'orbit.node.ReachReport.failing': 'The peers to which its connections fail.',
     'orbit.node.ReachReport.withdrawn': 'Whether it has handed over its actors and its leadership, because the other nodes cannot connect to it.',
@@ -355,6 +370,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ListActorsRequest.prefix': 'Unless it is empty, only string keys that start with it. It needs `type`.',
     'orbit.node.ListActorsRequest.page_size': 'The maximum number of actors. 0, or anything above 1,000, means 1,000.',
     'orbit.node.ListActorsRequest.page_token': 'Empty, or the `next_page_token` of the previous page, or the ID after which to continue.',
+    'orbit.node.ListActorsRequest.failing': 'Only actors with failing reminders. A node of 0.14 ignores this, and lists actors without `failing`.',
     'orbit.node.ListActorsResponse': 'A page of actors. It may be short or empty although more follow.',
     'orbit.node.ListActorsResponse.actors': 'The actors.',
     'orbit.node.ListActorsResponse.next_page_token': 'Empty after the last page.',
@@ -363,6 +379,11 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ListedActor.version': "The record's version, which changes with each write.",
     'orbit.node.ListedActor.size': "The record's size in bytes.",
     'orbit.node.ListedActor.due': 'The time of the earliest reminder, in milliseconds since the epoch.',
+    'orbit.node.ListedActor.failing': 'Its reminders with two failures or more, if the request has `failing`.',
+    'orbit.node.ListedReminder': 'A reminder that keeps failing.',
+    'orbit.node.ListedReminder.name': "The reminder's name.",
+    'orbit.node.ListedReminder.failures': 'The failed attempts since it was due. One that is running counts as failed in a Raft group.',
+    'orbit.node.ListedReminder.last_failure': 'The reason of the last failure; empty if that is not recorded.',
     'orbit.node.GetStateRequest': 'Selects an actor.',
     'orbit.node.GetStateRequest.id': "The actor's ID in the store.",
     'orbit.node.GetStateResponse': "An actor's record.",
