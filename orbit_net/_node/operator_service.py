@@ -9,6 +9,7 @@ from grpclib.exceptions import GRPCError
 import orbit_net
 from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._node.checks import EmbeddedChecks
 from orbit_net._node.members import Members
 from orbit_net._operations.service import CommonOperatorService
 from orbit_net._rpc.overload.pacer import current_pacer
@@ -19,11 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orbit_net._actors.replicated.engine import GroupActors
+    from orbit_net._actors.replicated.states import GroupStates
     from orbit_net._node.group import GroupMember
     from orbit_net._node.group_services import GroupServices
     from orbit_net._node.topology import Topology
     from orbit_net._node.traffic import TrafficMeter
     from orbit_net._operations.transactions import OpenTransactions
+    from orbit_net._rpc.client.channel_factory import ChannelFactory
     from orbit_net._transports.transactions.claims.group_placement import GroupPlacement
     from orbit_net.proto.orbit.node import (
         ChangeGroupRequest,
@@ -58,9 +61,12 @@ class EmbeddedOperatorService(CommonOperatorService):
         group: GroupMember | None,
         actors: GroupActors | None,
         is_ready: Callable[[], bool],
+        states: GroupStates | None,
+        channels: ChannelFactory,
     ) -> None:
         self.members = Members(topology, group)
-        super().__init__(topology.own, self.members.includes, self.members.addresses, security)
+        checks = EmbeddedChecks(topology.own, self.members, group, actors, states, channels, is_ready)
+        super().__init__(checks, self.members.includes, self.members.addresses, security)
         # A program may secure only its clients, as with TLS alone. Those behind a local proxy are no operators.
         self._trusts_loopback = security is None or security.trust_loopback is True
         self.placement: GroupPlacement | None = None

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.contracts import approves
+from orbit_net._operations.checks import NodeChecks
 from orbit_net._operations.clock_check import CALLER_TIME, clock_warnings
 from orbit_net._transports.common.auth.cluster_security import trusts_loopback
 from orbit_net._transports.common.auth.member_gate import check_authorized, is_local, is_member, operator_requirement
@@ -21,6 +23,7 @@ from orbit_net.status import Status
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from orbit_net._operations.checks import CheckedNode
     from orbit_net._operations.transactions import OpenTransactions
     from orbit_net.net import Peer
     from orbit_net.proto.orbit.node import (
@@ -43,19 +46,22 @@ class CommonOperatorService(OperatorServiceBase):
     With a :class:`~orbit_net.security.ClusterSecurity`, its ``authorize`` callback checks each call, and a call that
     changes something must come from a member of the cluster or, with ``trust_loopback``, from this machine. Without
     it, there is no access control.
+
+    The node must start ``checks`` once it listens.
     """
 
     def __init__(
         self,
-        own: NodeId,
+        node: CheckedNode,
         knows: Callable[[NodeId], bool],
         listed: Callable[[], Iterable[NodeId]],
         security: ClusterSecurity | None,
     ) -> None:
+        self.checks = NodeChecks(node)
         self._security = security
         self._cluster_tls = security and security.tls
         self._trusts_loopback = trusts_loopback(security)
-        self._gate = MemberGate(own, knows, security)
+        self._gate = MemberGate(node.node_id, knows, security)
         self._listed = listed
         self._began = time.monotonic()
 
@@ -110,9 +116,12 @@ class CommonOperatorService(OperatorServiceBase):
     async def get_report(self, request: GetReportRequest) -> GetReportResponse:
         """Return the node's current status."""
         self.check(changes=False)
-        of_clock = clock_warnings(current_call().metadata.get(CALLER_TIME), time.time())  # before any wait
+        call = current_call()
+        of_clock = clock_warnings(call.metadata.get(CALLER_TIME), time.time())  # before any wait
         report = await self._report(request)
         report.warnings += of_clock
+        if request.refresh:
+            await self.checks.add_to(report, inf if call.deadline is None else call.deadline.time_remaining())
         return report
 
     async def change_group(self, request: ChangeGroupRequest) -> ChangeGroupResponse:

@@ -63,10 +63,19 @@ _UNREACHABLE: Final = gauge(
     "1 while a node takes no work because the other nodes cannot connect to it",
 )
 _FAILING_PEERS: Final = gauge(
-    "orbit.node.failing_peers", "{node}", ("orbit.node",), "Other nodes to which a node's connections fail"
+    "orbit.node.failing_peers", "{node}", ("orbit.node",), "Running nodes to which a node's connections fail"
 )
 _MISSING_VOTERS: Final = gauge(
-    "orbit.node.missing_voters", "{node}", ("orbit.node",), "Raft voters that are not in a node's directory"
+    "orbit.node.missing_voters", "{node}", ("orbit.node",), "Raft voters that a node finds stopped or cut off"
+)
+_CLOCK: Final = gauge(
+    "orbit.node.clock_offset", "s", ("orbit.node",), "How far a node's clock is ahead of a majority of the Raft voters"
+)
+_NODE_AND_TYPE: Final = ("orbit.node", "orbit.actor")
+_STORED: Final = gauge("orbit.actors.stored", "{actor}", _NODE_AND_TYPE, "Stored actors of a Raft group, by type")
+_STORED_SIZE: Final = gauge("orbit.actors.stored_size", "By", _NODE_AND_TYPE, "Size of those actors' records")
+_FAILING_REMINDERS: Final = gauge(
+    "orbit.reminders.failing", "{reminder}", _NODE_AND_TYPE, "Reminders of the cluster with two failures or more"
 )
 
 INSTRUMENTS: Final = (
@@ -86,6 +95,10 @@ INSTRUMENTS: Final = (
     _UNREACHABLE,
     _FAILING_PEERS,
     _MISSING_VOTERS,
+    _CLOCK,
+    _STORED,
+    _STORED_SIZE,
+    _FAILING_REMINDERS,
 )
 KINDS: Final = (
     *(ActorActivated, ActorDeactivated, InvocationEnded, InvocationRefused, InvocationRerouted, InvocationRetried),
@@ -126,17 +139,31 @@ def count_actor(event: Event, tallies: Tallies) -> None:
                 tallies.set(_STORE, event.node, cause, number=event.outcome == cause)
             tallies.add(_ROLLBACKS, event.node, number=event.rolled_back)
         case NodeChecked():
-            tallies.set(_SERVING, event.node, number=event.serves)
-            tallies.set(_UNREACHABLE, event.node, number=event.unreachable)
-            tallies.set(_FAILING_PEERS, event.node, number=event.failing_peers)
-            tallies.set(_MISSING_VOTERS, event.node, number=event.missing_voters)
+            _set_node(event, tallies)
         case NodeChanged():
             tallies.set(_NODE, event.node, number=event.status == "ACTIVE")
+
+
+def _set_node(event: NodeChecked, tallies: Tallies) -> None:
+    tallies.set(_SERVING, event.node, number=event.serves)
+    tallies.set(_UNREACHABLE, event.node, number=event.unreachable)
+    tallies.set(_FAILING_PEERS, event.node, number=event.failing_peers)
+    tallies.set(_MISSING_VOTERS, event.node, number=event.missing_voters)
+    if event.clock_offset is None:
+        tallies.drop(_CLOCK, event.node)
+    else:
+        tallies.set(_CLOCK, event.node, number=event.clock_offset)
+    tallies.replace(_STORED, event.node, event.stored_actors)
+    tallies.replace(_STORED_SIZE, event.node, event.stored_bytes)
+    tallies.replace(_FAILING_REMINDERS, event.node, event.failing_reminders)
 
 
 def clear_node(node: str, tallies: Tallies) -> None:
     """Clear the gauges of a node that has stopped."""
     for instrument in (_SERVING, _UNREACHABLE, _FAILING_PEERS, _MISSING_VOTERS):
         tallies.zero(instrument, node)
+    tallies.drop(_CLOCK, node)
+    for instrument in (_STORED, _STORED_SIZE, _FAILING_REMINDERS):
+        tallies.replace(instrument, node, {})
     for cause in _STORE_CAUSES:
         tallies.zero(_STORE, node, cause)

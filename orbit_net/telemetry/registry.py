@@ -105,6 +105,14 @@ class Tallies:
             self._numbers[instrument].pop(labels, None)
             self._numbers[instrument].by_labels.pop(labels, None)
 
+    def replace(self, instrument: Instrument, first: str, numbers: Mapping[str, float]) -> None:
+        """Set all series of a gauge with two labels whose first one is ``first``. ``numbers`` are by the second."""
+        for labels in list(self._numbers[instrument].by_labels):
+            if labels[0] == first and labels[1] not in numbers:
+                self.drop(instrument, *labels)
+        for second, number in numbers.items():
+            self.set(instrument, first, second, number=number)
+
     def record(self, instrument: Instrument, *labels: str, value: float) -> None:
         """Count a value of a histogram."""
         with COUNTING:

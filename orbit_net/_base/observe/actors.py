@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import field
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
@@ -9,6 +10,8 @@ from orbit_net._base.observe.event import Event, event
 from orbit_net._base.public import set_module
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit_net._base.observe.calls import Side
 
 
@@ -156,10 +159,14 @@ class StoreChecked(Event):
 @set_module("orbit_net.observe")
 @event
 class NodeChecked(Event):
-    """An ``OrbitNode`` checked its part in the cluster, as it does every second.
+    """A node checked its part in the cluster, as it does every second.
 
-    ``unreachable`` is whether it has withdrawn because the other nodes cannot connect to it. ``failing_peers`` counts
-    the nodes to which its connections fail, and ``missing_voters`` the Raft voters that are not in its directory.
+    ``unreachable`` is whether an ``OrbitNode`` has withdrawn because the other nodes cannot connect to it.
+    ``failing_peers`` counts the running nodes to which its connections fail, and ``missing_voters`` the Raft voters
+    that are stopped or cut off. ``clock_offset`` is how far its clock is ahead of a majority of the voters, or None.
+
+    The last three fields have the whole cluster's figures by actor type, as far as they are known. Only an
+    ``EmbeddedNode`` counts ``stored_actors`` and ``stored_bytes``. A reminder is failing from its second failure on.
     """
 
     topics: ClassVar = ("actors",)
@@ -168,6 +175,10 @@ class NodeChecked(Event):
     unreachable: bool
     failing_peers: int
     missing_voters: int
+    clock_offset: float | None = None
+    stored_actors: Mapping[str, int] = field(default_factory=dict)
+    stored_bytes: Mapping[str, int] = field(default_factory=dict)
+    failing_reminders: Mapping[str, int] = field(default_factory=dict)
 
 
 @set_module("orbit_net.observe")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._actors.sharded.node.checks import OrbitNodeChecks
 from orbit_net._actors.sharded.node.gates.proven_members import ProvenMembers
 from orbit_net._actors.sharded.node.peer_probe import PROGRESS_ONLY
 from orbit_net._actors.sharded.node.report import progress_of, report_of
@@ -43,7 +44,7 @@ class OperatorService(CommonOperatorService):
         transactions: Callable[[], TransactionFeature],
     ) -> None:
         security = parts.config.security
-        super().__init__(parts.node_id, parts.members.is_member, parts.members.addresses, security)
+        super().__init__(OrbitNodeChecks(parts, readiness), parts.members.is_member, parts.members.addresses, security)
         self.exposed = _EXPOSED if security is None else None
         """The server's warning if unauthenticated peers can reach this service."""
         self._parts = parts

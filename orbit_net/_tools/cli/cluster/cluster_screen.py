@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from orbit_net._tools.cli.cluster.activity import ActorFigures, LinkFigures
-    from orbit_net._tools.cli.cluster.overview import NodeFigures, Overview
+    from orbit_net._tools.cli.cluster.overview import NodeFigures, Overview, StoredFigures
     from orbit_net._tools.cli.cluster.totals import Traffic
 
 
@@ -44,6 +44,12 @@ _ACTORS: Final = (
     Column("CALLS/S", is_number=True),
     Column("FAILED/S", is_number=True),
 )
+_STORED: Final = (
+    Column("TYPE"),
+    Column("ACTORS", is_number=True),
+    Column("BYTES", is_number=True),
+    Column("FAILING REMINDERS", is_number=True),
+)
 _STATES: Final = {"serving": Tone.GOOD, "ready": Tone.GOOD, "transient failure": Tone.BAD, "idle": Tone.PLAIN}
 _BREAKERS: Final = {"closed": Tone.GOOD, "open": Tone.BAD}
 
@@ -59,6 +65,7 @@ def cluster_screen(overview: Overview, *, sort: int = 0, is_reversed: bool = Fal
             TextTable("NOT CHECKED", (Column("NODE"), Column("WHAT")), list(_unchecked(overview))),
             TextTable("LINKS", _LINKS, [Row(_link(link)) for link in overview.links]),
             TextTable("ACTORS", _ACTORS, [Row(_actor(actor)) for actor in overview.actors]),
+            TextTable("STORED", _STORED, [Row(_stored(stored)) for stored in overview.stored or ()]),
         ],
     )
 
@@ -179,10 +186,18 @@ def _troubles(overview: Overview) -> Iterator[Row]:
         if node.in_doubt:
             text = f"{count(node.in_doubt)} transactions in doubt, the oldest for {age(node.oldest_in_doubt)}"
             yield Row([Cell(node.name), Cell(text, tone=Tone.WARNING)])
+    for stored in overview.stored or ():
+        if stored.failing_reminders:
+            text = f"{stored.type} has failing reminders: list them with `orbit-net state list --failing`"
+            yield Row([Cell(""), Cell(text, tone=Tone.WARNING)])
 
 
 def _link(link: LinkFigures) -> list[Cell]:
     return [Cell(link.node), Cell(link.target), link_state(link), breaker(link.breaker), *traffic(link.traffic)]
+
+
+def _stored(stored: StoredFigures) -> list[Cell]:
+    return [Cell(stored.type), number(stored.actors), number(stored.bytes), number(stored.failing_reminders, Tone.BAD)]
 
 
 def _actor(actor: ActorFigures) -> list[Cell]:

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from orbit_net.proto.orbit.node import GetReportResponse, RaftReport
 
 
-_OPERATORS: Final = "orbit.node.OperatorService/"
-"""Excluded from the traffic figures, because polling would make an idle node look busy."""
+_OF_POLLS: Final = ("orbit.node.OperatorService/", "orbit.consensus.RaftConsensus/Exchange")
+"""The calls that a poll causes. They are excluded from the traffic figures, or an idle node would look busy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +32,16 @@ class StoreFigures:
     name: str
     identity: str
     health: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredFigures:
+    """The stored actors of one type, in the whole cluster. None means that no node has counted a figure."""
+
+    type: str
+    actors: int | None
+    bytes: int | None
+    failing_reminders: int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +83,8 @@ class NodeFigures:
     """Entries in the leader's log that this node has not acknowledged."""
     key_retention: int | None = None
     """Seconds for which idempotency keys with the default time hold."""
+    clock_offset: float | None = None
+    """Seconds by which its clock is ahead of a majority of the Raft voters."""
     traffic: Traffic = field(default_factory=Traffic)
     actors: int | None = None
     invocations: float | None = None
@@ -99,6 +111,8 @@ class Overview:
     """Whether any node can serve calls."""
     broken_links: Sequence[BrokenLink] = ()
     """The connections that keep failing between nodes that are running."""
+    stored: Sequence[StoredFigures] | None = None
+    """None if no node reports any."""
 
     def is_failing(self, *, strict: bool = False) -> bool:
         """Return whether the cluster needs an operator. With ``strict``, it also does if a voter is not running."""
@@ -130,7 +144,20 @@ def overview(sightings: Iterable[LastReports], now: float) -> Overview:
         lacks_quorum=leader is None and bool(voters) and 2 * len(responding) <= len(voters),
         can_serve=any(serves(report) for _, report in heard),
         broken_links=broken_links([report for _, report in heard]),
+        stored=_stored([report for _, report in heard]),
     )
+
+
+def _stored(reports: Iterable[GetReportResponse]) -> list[StoredFigures] | None:
+    """Return each type's figures from the most current node that has counted them."""
+    found: dict[str, StoredFigures] = {}
+    for report in sorted(reports, key=lambda report: 0 if report.raft is None else report.raft.applied_index):
+        for one in report.stored:
+            if one.failing_reminders is not None or one.type not in found:
+                found[one.type] = StoredFigures(
+                    type=one.type, actors=one.actors, bytes=one.size, failing_reminders=one.failing_reminders
+                )
+    return [found[name] for name in sorted(found)] or None
 
 
 def known(seconds: float) -> float | None:
@@ -163,6 +190,7 @@ def _node(sighting: LastReports, leading: RaftReport | None, now: float) -> Node
         degraded=report.degraded,
         warnings=[*report.warnings, *address_warnings(report, leading), *_key_warnings(report.raft)],
         uptime=known(report.uptime),
+        clock_offset=None if report.clock_offset is None else known(report.clock_offset),
         traffic=_served(report).traffic(_served(sighting.before), sighting.interval),
         actors=sum(actor.active for actor in report.actors),
         invocations=None if sighting.interval is None else sum(one.invocations or 0.0 for one in actors_of([sighting])),
@@ -217,5 +245,5 @@ def _replication_lag(node_id: str, leading: RaftReport | None) -> int | None:
 def _served(report: GetReportResponse | None) -> Totals:
     """Return the totals of all calls that a node has served."""
     methods = [] if report is None else report.methods
-    own = (method for method in methods if not method.method.lstrip("/").startswith(_OPERATORS))
+    own = (method for method in methods if not method.method.lstrip("/").startswith(_OF_POLLS))
     return sum(map(totals_of, own), Totals())

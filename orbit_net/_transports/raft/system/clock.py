@@ -16,12 +16,19 @@ when their nodes start, which looks like a long stop.
 
 from __future__ import annotations
 
+import re
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.strict_json import read_own_json, write_json
 
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+CLOCK_KEY: Final = "orbit-raft-clock"
+"""The metadata key in which both ends of an ``Exchange`` stream send their :func:`wall_time`."""
+_TIME: Final = re.compile(r"[0-9]{1,15}")
 LAG_ROW: Final = "key-time/1"
 """The row of format 1, with the lag and the key time at which that was measured, both in milliseconds."""
 _TOLERANCE: Final = 1_000
@@ -74,6 +81,12 @@ class KeyClock:
 def wall_time() -> int:
     """Return this machine's wall clock, in Unix milliseconds."""
     return time.time_ns() // 1_000_000
+
+
+def wall_time_in(metadata: Mapping[str, Any]) -> int | None:
+    """Return the wall clock in a member's metadata, or None if it has no valid one."""
+    text = metadata.get(CLOCK_KEY, "")
+    return int(text) if _TIME.fullmatch(text) else None
 
 
 def _monotonic() -> int:

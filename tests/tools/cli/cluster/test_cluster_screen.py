@@ -16,7 +16,13 @@ from orbit_net._tools.cli.cluster.overview import overview
 from orbit_net._tools.cli.cluster.picture import Picture, heading_line, table_lines
 from orbit_net._tools.cli.cluster.top import keys_in
 from orbit_net._tools.cli.cluster.view import View
-from orbit_net.proto.orbit.node import GetReportResponse, OpenTransactionReport, RaftReport, TransactionReport
+from orbit_net.proto.orbit.node import (
+    GetReportResponse,
+    OpenTransactionReport,
+    RaftReport,
+    StoredActorsReport,
+    TransactionReport,
+)
 from support.fake_nodes import report
 
 TARGETS = [f"10.0.0.{number}:7001" for number in (1, 2, 3)]
@@ -58,6 +64,15 @@ def test_healthy_cluster_screen_shows_the_leader_and_a_row_per_node():
     assert lines[0] == "3 nodes  ·  leader node-1 in term 4"
     assert [line.split()[0] for line in lines[1:5]] == ["NODE▲", "node-1", "node-2", "node-3"]
     assert "TROUBLE" not in lines
+
+
+def test_stored_figures_come_from_a_node_that_has_counted_and_are_otherwise_missing():
+    assert overview(cluster(), 3.0).stored is None  # as with nodes of 0.14
+    counted, counting = report("node-2", uptime=12.0), report("node-3", uptime=12.0)
+    counted.stored = [StoredActorsReport(type="Wallet", actors=1_500, size=0, failing_reminders=0)]
+    counting.stored = [StoredActorsReport(type="Cart"), StoredActorsReport(type="Wallet")]
+    lines = shown(cluster(counted, counting))
+    assert [line.split() for line in lines[-2:]] == [["Cart", "–", "–", "–"], ["Wallet", "1,500", "0", "0"]]
 
 
 def test_members_with_the_same_address_are_named_once():
