@@ -230,7 +230,14 @@ class EmbeddedNode(ActorAccess):
             services.append(self._connection_service(invoke, security))
         engine = None if self._actors is None else self._actors.engine
         self._operator = EmbeddedOperatorService(
-            topology, security, self._transactions, self._group, engine, self._is_ready
+            topology,
+            security,
+            self._transactions,
+            self._group,
+            engine,
+            self._is_ready,
+            self._states,
+            self._client.channels,
         )
         if self._states is not None:
             services.append(self._state_service(self._states, engine, may_read))
@@ -429,6 +436,7 @@ class EmbeddedNode(ActorAccess):
 
     def _start_tasks(self) -> None:
         self._tasks.start_soon(self._client.channels.watch)
+        self._operator.checks.start(self._tasks)
         if self._transactions is not None or self._group is not None:
             for peer in self._topology.others:
                 self._tasks.start_soon(check_peer, self._topology, self._client, peer)

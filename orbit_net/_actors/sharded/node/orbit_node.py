@@ -13,7 +13,7 @@ import anyio
 
 from orbit_net._actors.actor_type import is_typed
 from orbit_net._actors.sharded.hosting.actor_server import serving_node
-from orbit_net._actors.sharded.node.checks import publish_checks
+from orbit_net._actors.sharded.node.checks import UnexportedMetrics
 from orbit_net._actors.sharded.node.configuration.access import with_access_defaults
 from orbit_net._actors.sharded.node.configuration.config import NodeConfig
 from orbit_net._actors.sharded.node.directories import PeerDirectory
@@ -130,7 +130,7 @@ class OrbitNode(Openable):
         capable("placement", placement, ("__call__",))
         plain("placement", placement)
         self.config = config
-        self.metrics = Metrics()
+        self.metrics = UnexportedMetrics() if config.telemetry.metrics is None else Metrics()
         parts = new_parts(with_access_defaults(config), self.metrics, state_machine, placement)
         self._parts = parts
         self.actors: ActorNode = parts.actors
@@ -325,7 +325,7 @@ class OrbitNode(Openable):
             self._tasks.start_soon(self._store_host.run, self._parts.store.guard)
         self._tasks.start_soon(self._join, info)
         self._tasks.start_soon(self._parts.unhosted.run)
-        self._tasks.start_soon(publish_checks, self._parts, self._readiness)
+        self._operators.checks.start(self._tasks)
 
     async def _open_store(self) -> None:
         """Open the state store. One that is down may come up later, so only a wrong or unusable one is an error."""

@@ -7,10 +7,9 @@ whether they lack a state machine.
 from __future__ import annotations
 
 import logging
-import re
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._transports.raft.system.clock import wall_time
+from orbit_net._transports.raft.system.clock import CLOCK_KEY, wall_time, wall_time_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -22,14 +21,12 @@ _log: Final = logging.getLogger("orbit_net.raft")
 
 _FORMAT: Final = "orbit-raft-system-format"
 _SHARED: Final = "orbit-raft-shared-receipts"
-_CLOCK: Final = "orbit-raft-clock"
 _NO_MACHINE: Final = "orbit-raft-no-state-machine"
-_TIME: Final = re.compile(r"[0-9]{1,15}")
 
 
 def own_report(support: MemberSupport | None = None) -> dict[str, str]:
     """Return the metadata for a stream that the node with ``support`` is opening."""
-    report = {_FORMAT: "1", _SHARED: "1", _CLOCK: str(wall_time())}
+    report = {_FORMAT: "1", _SHARED: "1", CLOCK_KEY: str(wall_time())}
     if support is not None and not support.machines.has_machine:
         report[_NO_MACHINE] = "1"
     return report
@@ -51,8 +48,8 @@ class MemberSupport:
             _log.error("the Raft member %s runs orbit_net 0.13, which cannot share this group: upgrade it", member)
         self._supports[member] = is_supported
         self.machines.report(member, has_machine=_NO_MACHINE not in metadata)
-        if _TIME.fullmatch(wall := metadata.get(_CLOCK, "")):
-            self._clock.report(member, int(wall))
+        if (wall := wall_time_in(metadata)) is not None:
+            self._clock.report(member, wall)
 
     def objection(self, members: Iterable[str]) -> str | None:
         """Return why system entries cannot be enabled in a group of ``members``."""
