@@ -9,6 +9,8 @@ the output is not a snapshot of one moment.
 - ``--prefix`` selects the actors whose string key starts with that text. It needs a ``TYPE``.
 - ``--limit N`` stops after N actors, and prints the option ``--after ID`` with which you can continue.
 - With ``--json``, each line has ``id``, ``type``, ``key``, ``version``, ``size`` in bytes, and ``next_reminder``.
+- ``--failing`` selects the actors that have a reminder with two failures or more, and prints a line for each such
+  reminder. With ``--json``, an actor's line has them in ``failing``, each with ``failures`` and ``last_failure``.
 
 ``show --json`` prints a document such as this::
 
@@ -79,6 +81,7 @@ from orbit_net.proto.orbit.node import (
     GetStateResponse,
     ListActorsRequest,
     ListedActor,
+    ListedReminder,
     NewState,
     RepairStateRequest,
 )
@@ -115,6 +118,7 @@ def list_(
     ] = "",
     *,
     prefix: Annotated[str, typer.Option(help="Only string keys that start with this.", show_default=False)] = "",
+    failing: Annotated[bool, typer.Option("--failing", help="Only reminders with two failures or more.")] = False,
     limit: Annotated[int | None, typer.Option(min=1, metavar="N", help="Stop after N actors.")] = None,
     after: Annotated[str, typer.Option(metavar="ID", help="Continue after this actor.", show_default=False)] = "",
     json: Json = False,
@@ -128,8 +132,11 @@ def list_(
     if prefix and not actor_type:
         raise CommandError("--prefix needs a TYPE", 2)
     request = ListActorsRequest(
-        type=argument_text(actor_type), prefix=argument_text(prefix), page_token=argument_text(after)
+        type=argument_text(actor_type), prefix=argument_text(prefix), page_token=argument_text(after), failing=failing
     )
+    heading = f"{'VERSION':>14}  {'BYTES':>7}  {'NEXT REMINDER':<24}  ACTOR"
+    if failing:
+        heading = "FAILURES  ACTOR, REMINDER AND LAST FAILURE"
 
     async def run() -> None:
         count, last = 0, ""
@@ -137,11 +144,13 @@ def list_(
             while True:
                 page = await stub.list_actors(request)
                 for actor in page.actors:
+                    if failing and not actor.failing:
+                        raise CommandError("--failing needs a node of orbit_net 0.15 or later: name another one")
                     if count == limit:
                         print_lines([f"orbit-net: there are more actors; continue with --after '{last}'"])
                         return
                     if not (count or json):
-                        print(f"{'VERSION':>14}  {'BYTES':>7}  {'NEXT REMINDER':<24}  ACTOR")
+                        print(heading)
                     print(_row(actor, json=json))
                     count, last = count + 1, actor.id
                 request.page_token = page.next_page_token
@@ -156,8 +165,20 @@ def list_(
 def _row(actor: ListedActor, *, json: bool) -> str:
     due = None if actor.due is None else time_text(actor.due)
     if json:
-        return _json(naming(actor.id) | {"version": actor.version, "size": actor.size, "next_reminder": due})
+        fields = naming(actor.id) | {"version": actor.version, "size": actor.size, "next_reminder": due}
+        if actor.failing:
+            fields["failing"] = {
+                one.name: {"failures": one.failures, "last_failure": one.last_failure or None} for one in actor.failing
+            }
+        return _json(fields)
+    if actor.failing:
+        return "\n".join(_failure_line(actor.id, one) for one in actor.failing)
     return printable(f"{actor.version:>14}  {actor.size:>7}  {due or '-':<24}  {_name(actor.id)}")
+
+
+def _failure_line(actor: str, reminder: ListedReminder) -> str:
+    reason = reminder.last_failure or "not recorded; see the log"
+    return printable(f"{reminder.failures:>8}  {_name(actor)}  {reminder.name!r}: {reason}")
 
 
 def show(
