@@ -12,17 +12,17 @@ FROM python:3.13-slim
 COPY --from=build /opt/orbit-net /opt/orbit-net
 RUN install -d -m 700 -o 10001 -g 10001 /data
 # Your program, instead of this one.
-COPY docs/deploy/bank.py /srv/
+COPY docs/deploy/app.py /srv/
 WORKDIR /srv
 ENV PATH=/opt/orbit-net/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
-    ORBIT_NET_NODE_LISTEN=0.0.0.0:50051 \
-    ORBIT_NET_NODE_DATA=/data/node
+    LISTEN=0.0.0.0:50051 \
+    METRICS=0.0.0.0:9464 \
+    DATA=/data/node
 # By number, so that Kubernetes can see that it is not root. Nothing is written outside of /data.
 USER 10001:10001
 VOLUME /data
-EXPOSE 50051
+EXPOSE 50051 9464
 HEALTHCHECK --interval=30s --timeout=5s --start-period=60s \
-    CMD ["orbit-net", "health", "--plaintext", "127.0.0.1:50051", "--service", "liveness"]
-ENTRYPOINT ["orbit-net"]
-CMD ["serve", "bank:Account"]
+    CMD ["orbit-net", "health", "--plaintext", "127.0.0.1:50051"]
+CMD ["python", "app.py"]

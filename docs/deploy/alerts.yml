@@ -67,7 +67,8 @@ groups:
           severity: critical
         annotations:
           summary: "No node of {{ $labels.job }} can serve calls"
-          description: "'orbit-net status' shows each node's reason. See 'No node can serve' in 'Operating an OrbitNode'."
+          description: "'orbit-net status' shows each node's reason. See 'Check the group' in the runbook, or 'No node can serve' in 'Operating an OrbitNode'."
+      # Only an OrbitNode withdraws. An EmbeddedNode that no other node can connect to raises OrbitRaftNodeAlone.
       - alert: OrbitNodeUnreachable
         expr: max by (job, orbit_node) (orbit_node_unreachable) == 1
         for: 1m
@@ -83,7 +84,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.orbit_node }} of {{ $labels.job }} cannot connect to {{ $value }} of the other nodes"
-          description: "'orbit-net status' names them. See 'Nodes that cannot reach each other' in 'Operating an OrbitNode'."
+          description: "Those nodes are running, so check their addresses and firewalls. For an EmbeddedNode it is the leader; for an OrbitNode, 'orbit-net status' names them."
       - alert: OrbitRaftVoterMissing
         expr: max by (job) (orbit_node_missing_voters) > 0
         for: 10m
@@ -92,6 +93,22 @@ groups:
         annotations:
           summary: "{{ $value }} of the Raft voters of {{ $labels.job }} are stopped or cut off"
           description: Stop no other node. 'orbit-net status' names them; start them, or remove them from the cluster.
+      - alert: OrbitClockOff
+        expr: max by (job, orbit_node) (abs(orbit_node_clock_offset_seconds)) > 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.orbit_node }} of {{ $labels.job }} is {{ $value | humanizeDuration }} off those of the other Raft voters"
+          description: Reminders follow the clock of the node that fires them, so they may be early or late. Check NTP on that machine.
+      - alert: OrbitRemindersFail
+        expr: max by (job, orbit_actor) (orbit_reminders_failing) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} reminders of {{ $labels.orbit_actor }} in {{ $labels.job }} keep failing"
+          description: "'orbit-net state list --failing' shows each with its last failure. They are retried until they succeed or are cancelled."
       - alert: OrbitRaftNoLeader
         expr: max by (job) (orbit_raft_leads) == 0
         for: 30s

@@ -1,4 +1,4 @@
-# Three nodes with their volumes and Services:
+# Three EmbeddedNodes with their volumes and Services:
 #   kubectl create secret generic orbit --from-literal=secrets="$(openssl rand -hex 32)"
 #   kubectl apply -f docs/deploy/kubernetes.yaml
 
@@ -7,31 +7,7 @@ kind: ConfigMap
 metadata:
   name: orbit
 data:
-  # The name, listen address and data folder come from the environment.
-  node.toml: |
-    [peers]
-    orbit-0 = "orbit-0.orbit-nodes:50051"
-    orbit-1 = "orbit-1.orbit-nodes:50051"
-    orbit-2 = "orbit-2.orbit-nodes:50051"
-
-    [directory]
-    kind = "raft"
-    protected = true    # only nodes write the cluster's own keys and leases
-
-    [raft]
-    election_timeout = ["500ms", "1s"]
-    heartbeat_interval = "100ms"
-
-    [drain]             # together less than terminationGracePeriodSeconds
-    notice = 5          # until the Service stops routing to the pod
-    handlers = 5        # for your open calls, before the actors move
-    leadership = 5
-    actors = 30
-    calls = 30
-
-    [telemetry]
-    metrics = "0.0.0.0:9464"
-    log_format = "json"
+  peers: '{"orbit-0": "orbit-0.orbit-nodes:50051", "orbit-1": "orbit-1.orbit-nodes:50051", "orbit-2": "orbit-2.orbit-nodes:50051"}'
 ---
 # Stable DNS names for the peers.
 apiVersion: v1
@@ -115,9 +91,12 @@ spec:
           image: orbit-net
           imagePullPolicy: IfNotPresent
           env:
-            - name: ORBIT_NET_CONFIG
-              value: /etc/orbit-net/node.toml
-            - name: ORBIT_NET_NODE_NAME
+            - name: PEERS
+              valueFrom:
+                configMapKeyRef:
+                  name: orbit
+                  key: peers
+            - name: NODE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
@@ -135,13 +114,13 @@ spec:
           startupProbe:
             grpc:
               port: 50051
-              service: liveness
+              service: ""
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
             grpc:
               port: 50051
-              service: liveness
+              service: ""
             periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
@@ -162,14 +141,8 @@ spec:
             capabilities:
               drop: [ALL]
           volumeMounts:
-            - name: config
-              mountPath: /etc/orbit-net
             - name: data
               mountPath: /data
-      volumes:
-        - name: config
-          configMap:
-            name: orbit
   volumeClaimTemplates:
     - metadata:
         name: data

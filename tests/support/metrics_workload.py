@@ -4,6 +4,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from tempfile import TemporaryDirectory
 from uuid import uuid4
 
 import anyio
@@ -25,7 +26,7 @@ from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import OrbitError
 from orbit_net.interceptors import ConcurrencyLimit
 from orbit_net.model import NodeId
-from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.orca import LoadMetrics, OrcaService
 from orbit_net.server import ConnectionLimits, Server, ServerSettings, current_call
 from orbit_net.status import Status
@@ -34,6 +35,7 @@ from orbit_net.transactions import ParticipantRegistry, TransactionNode, Transac
 from support.cluster import cluster, owned_by
 from support.delays import retrying
 from support.echo import Echo, EchoStub, RawCodec, running
+from support.embedded_nodes import peers_named
 from support.fleet import fleet
 from support.load import burst
 from support.raftmembers import CONFIG
@@ -194,6 +196,14 @@ async def _state_store():
         await anyio.sleep_forever()
 
 
+async def _group():
+    peers = peers_named("one", "two")
+    with TemporaryDirectory() as root:
+        one, two = (EmbeddedNode(name, peers, data=f"{root}/{name}", actors=[Alarm]) for name in peers)
+        async with one, two:
+            await anyio.sleep_forever()
+
+
 async def _nodes():
     """Have a node join late and shut down."""
     while True:
@@ -293,6 +303,7 @@ async def go_on(url):
             _actors,
             _durable_actors,
             _state_store,
+            _group,
             _nodes,
             _transactions,
             _vote_in_doubt,

@@ -1,6 +1,6 @@
-"""Runs the manual's Docker and Kubernetes examples as processes, each container in a network namespace of its own.
+"""Runs the manual's deployments as processes, each container or machine in a network namespace of its own.
 
-    python -m support.pods EXAMPLE FOLDER
+    python -m support.pods EXAMPLE KIND FOLDER
 
 Commands, variables, addresses and ports come from the manual unchanged. Only the containers' paths move into FOLDER.
 The process isolates itself first, and is the host from which probes and clients connect. It needs root.
@@ -19,36 +19,18 @@ from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
 
-import yaml
 from chaos.network import Network
 
+from support.deployment import FOLDER, Deployment
+from support.promql import asked_for, read_rules
 from support.timeouts import HANG
 
-DOCS = Path(__file__).parents[2] / "docs"
-DOCKERFILE = (DOCS / "deploy/Dockerfile").read_text("utf-8").replace("\\\n", " ")
-DEPLOYMENT = (DOCS / "operations/orbit-node.md").read_text("utf-8").replace("\\\n", " ")
 PROGRAMS = {"orbit-net": [sys.executable, "-m", "orbit_net.cli"], "python": [sys.executable]}
 
 
-def instruction(name):
-    """Return the arguments of the Dockerfile's last instruction of a kind."""
-    return re.findall(rf"^{name} (.*)", DOCKERFILE, re.MULTILINE)[-1]
-
-
-def arguments_of(start, page):
-    """Return the rest of the manual's command that begins with ``start``, as a shell expands it."""
-    [rest] = re.findall(rf"{start} ([^`\n]*)", page)
-    return subprocess.check_output(["sh", "-c", f"printf '%s\\n' {rest}"], text=True).splitlines()
-
-
-def secret_of(page):
-    """Return the keys and values of the Secret that a page creates."""
-    _, literal = arguments_of("kubectl create secret generic", page)
-    return dict([literal.removeprefix("--from-literal=").split("=")])
-
-
-def manifests(path):
-    return {one["kind"]: one for one in yaml.safe_load_all((DOCS / path).read_text("utf-8"))}
+def shell(script, folder):
+    """Run commands of the manual, and return their output."""
+    return subprocess.check_output(["sh", "-ec", script], cwd=folder, text=True)
 
 
 def eventually(command, *arguments):
@@ -76,14 +58,9 @@ class Container:
         self._site = site
         (self.folder / "data").mkdir(parents=True)
 
-    def write(self, path, text):
-        file = self.folder / path.lstrip("/")
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(text, "utf-8")
-
     def popen(self, command, **options):
         def moved(text):
-            return re.sub(r"^/(?=data|etc|tls)", f"{self.folder}/", text)
+            return re.sub(r"^/(?=data)", f"{self.folder}/", text)
 
         variables = {name: moved(value) for name, value in self.variables.items()}
         whole = [*self._site.network.inside(self.host), *PROGRAMS[command[0]], *map(moved, command[1:])]
@@ -113,105 +90,114 @@ class Site(ExitStack):
         self.network = self.enter_context(Network(["host", *hosts], hosts_file=folder / "hosts"))
 
 
-def image_container(site, host, variables):
-    of_image = dict(word.split("=", 1) for word in shlex.split(instruction("ENV")))
-    return Container(site, host, of_image | variables, DOCS / "deploy")
+DEPOSIT = ["Wallet/ann", "deposit", '{"amount": 5}']
 
 
-IMAGE_COMMAND = json.loads(instruction("ENTRYPOINT")) + json.loads(instruction("CMD"))
-DEPOSIT = ["Account/ann", "deposit", '{"amount": 5}']
+def wait_ready(hosts):
+    for host in hosts:
+        probe(host, {"port": 50051, "service": "readiness"})
 
 
-def docker(folder):
-    flags = arguments_of("docker run", DEPLOYMENT)
-    pairs = list(pairwise(flags))
-    variables = dict(value.split("=", 1) for flag, value in pairs if flag == "-e")
-    published = "container:" + dict(pairs)["-p"].partition(":")[2]
-    with Site(folder, ["container"]) as site:
-        container = image_container(site, "container", variables)
-        container.start(IMAGE_COMMAND)
-        eventually(container.run, json.loads(instruction("HEALTHCHECK").partition("CMD ")[2]))
-        assert outside("invoke", "--plaintext", published, *DEPOSIT).stdout.strip() == "5"
-        container.stop(int(dict(pairs)["--stop-timeout"]))
+def docker(files, folder):
+    # In place of Docker, print the words of each command, and the variables that it would take from the shell.
+    script = "import json, os, sys; print(json.dumps([sys.argv, dict(os.environ)]))"
+    recorder = f'docker() {{ "{sys.executable}" -c "{script}" "$@"; }}'
+    calls = [json.loads(line) for line in shell(f"{recorder}\n{files.block('docker build')}", folder).splitlines()]
+    runs = {dict(pairwise(words))["--name"]: (words, exported) for words, exported in calls if words[1] == "run"}
+    [(name, *command)] = [words[2:] for words, _ in calls if words[1] == "exec"]
+    with Site(folder, runs) as site:
+        containers = {}
+        for host, (words, exported) in runs.items():
+            given = [value.partition("=") for flag, value in pairwise(words) if flag == "-e"]
+            variables = {key: value or exported[key] for key, _, value in given}
+            containers[host] = Container(site, host, files.image_environment() | variables, FOLDER)
+            containers[host].start(files.image_command())
+        for container in containers.values():
+            eventually(container.run, files.health_check())
+        wait_ready(runs)
+        assert "3 nodes" in eventually(containers[name].run, command)
+        containers[name].stop(int(dict(pairwise(runs[name][0]))["--stop-timeout"]))
 
 
-def kubernetes(folder):
-    objects, secret = manifests("deploy/kubernetes.yaml"), secret_of(DEPLOYMENT)
-    stateful = objects["StatefulSet"]["spec"]
+def systemd(files, folder):
+    shell(files.block("cat > secrets"), folder)
+    secrets = dict(word.split("=", 1) for word in shlex.split((folder / "secrets").read_text("utf-8")))
+    program, *arguments = files.unit_setting("ExecStart").split()
+    hosts = ["node-1", "node-2", "node-3"]
+    with Site(folder, hosts) as site:
+        machines = [Container(site, host, files.unit_environment(host, "/data") | secrets, FOLDER) for host in hosts]
+        for machine in machines:
+            machine.start([Path(program).name, *arguments])
+        wait_ready(hosts)
+        invoke = ["orbit-net", "invoke", "--plaintext", "--as-node", "node-1", "node-2:50051", *DEPOSIT]
+        assert machines[0].run(invoke).stdout.strip() == "5"
+        machines[0].stop(int(files.unit_setting("TimeoutStopSec")))
+
+
+def kubernetes(files, folder):
+    [literal] = re.findall(r"--from-literal=(.*)", files.block("kubectl create secret"))
+    secret = dict([shell(f"echo {literal}", folder).strip().split("=")])
+    stateful = files.objects()["StatefulSet", "orbit"]["spec"]
     spec = stateful["template"]["spec"]
     [node] = spec["containers"]
     hosts = {f"orbit-{n}": f"orbit-{n}.{stateful['serviceName']}" for n in range(stateful["replicas"])}
-
-    def value(variable, name):
-        match variable.get("valueFrom"):
-            case {"fieldRef": {"fieldPath": "metadata.name"}}:
-                return name
-            case {"secretKeyRef": {"key": key}}:
-                return secret[key]
-        return variable["value"]
-
     with Site(folder, hosts.values()) as site:
-        pods = {}
-        for name, host in hosts.items():
-            pod = pods[name] = image_container(site, host, {one["name"]: value(one, name) for one in node["env"]})
-            pod.write(pod.variables["ORBIT_NET_CONFIG"], objects["ConfigMap"]["data"]["node.toml"])
-            pod.start(IMAGE_COMMAND)
+        pods = {
+            name: Container(site, host, files.pod_environment(name, secret), FOLDER) for name, host in hosts.items()
+        }
+        for pod in pods.values():
+            pod.start(files.image_command())
         for host in hosts.values():
             for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
                 probe(host, node[kind]["grpc"])
-        commands = re.findall(r"^kubectl exec (\S+) -- (.*)", DEPLOYMENT, re.MULTILINE)
+        commands = re.findall(r"^kubectl exec (\S+) -- (.*)", files.page, re.MULTILINE)
         status, balance = (pods[name].run(shlex.split(command)).stdout for name, command in commands)
         assert all(name in status for name in hosts), status
         assert balance.strip() == "5"
-        assert outside("invoke", "--plaintext", f"{hosts['orbit-1']}:50051", *DEPOSIT).stdout.strip() == "10"
+        invoke = ["orbit-net", "invoke", "--plaintext", "--as-node", "orbit-0", f"{hosts['orbit-1']}:50051"]
+        assert "negative" in pods["orbit-0"].run([*invoke, "Wallet/ann", "deposit", '{"amount": -5}']).stderr
+        if files.is_embedded:
+            assert "UNAUTHENTICATED" in outside("invoke", "--plaintext", invoke[-1], *DEPOSIT).stderr.upper()
         port = stateful["template"]["metadata"]["annotations"]["prometheus.io/port"]
-        with urllib.request.urlopen(f"http://{hosts['orbit-1']}:{port}/metrics") as metrics:
-            assert b"orbit_" in metrics.read()
-        # The first step of a rollout.
+        deadline = time.monotonic() + HANG
+        while missing := unexported(files, [f"{host}:{port}" for host in hosts.values()]):
+            assert time.monotonic() < deadline, missing
+            time.sleep(0.1)
+        # The first step of a rollout, which is also that of a rotation of the secret.
         pods["orbit-2"].stop(spec["terminationGracePeriodSeconds"])
-        pods["orbit-2"].start(IMAGE_COMMAND)
+        pods["orbit-2"].variables["ORBIT_NET_SECURITY_SECRETS"] += "," + "0f" * 32
+        pods["orbit-2"].start(files.image_command())
         probe(hosts["orbit-2"], node["readinessProbe"]["grpc"])
         change = ["orbit-net", "move-leader", "--plaintext", "localhost:50051", "orbit-2"]
-        assert "only operators" in pods["orbit-0"].run(change).stderr
+        assert "operators" in pods["orbit-0"].run(change).stderr
         eventually(pods["orbit-0"].run, [*change, "--as-node", "orbit-0"])
 
 
-EMBEDDED = """
-import json, os
-import anyio
-from orbit_net.node import EmbeddedNode
-from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
-from orbit_net.security import ClusterSecret, ClusterSecurity
-
-async def main():
-    name, peers = os.environ["NODE"], json.loads(os.environ["PEERS"])
-    security = ClusterSecurity(secret=ClusterSecret(os.environ["ORBIT_NET_SECURITY_SECRETS"]))
-    options = dict(data=os.environ["DATA"], listen=os.environ["LISTEN"], security=security)
-    async with EmbeddedNode(name, peers, state_machine=KeyValueStore(), **options) as node:
-        await node.wait_ready()
-        await ReplicatedKeyValue(node.raft).put(name, "up")
-        await node.run()
-
-anyio.run(main)
-"""
+AFTER_AN_EVENT = re.compile(
+    r"grpc_client_call_retries|orbit_breaker_|orbit_server_connections_refused|orbit_invocation_re"
+    r"|orbit_reminder_delay|orbit_directory_corrections|orbit_transactions_|orbit_shared_log_"
+    r"|orbit_raft_(snapshot|idempotency)"
+)
+"""The metrics that start with something that this deployment has not done yet, such as a retry or a snapshot."""
+OF_AN_ORBIT_NODE = re.compile(r"orbit_state_|orbit_directory_|orbit_actors_activ")
+OF_A_GROUP = re.compile(r"orbit_actors_stored")
 
 
-def embedded(folder):
-    page = (DOCS / "operations/deployment.md").read_text("utf-8")
-    [(example, listen)] = re.findall(r'`peers` such as `(.*?)`, and `listen="(.*?)"`', page)
-    peers = {f"app-{n}": json.loads(example)["app-0"].replace("app-0", f"app-{n}") for n in range(3)}
-    hosts = {name: address.partition(":")[0] for name, address in peers.items()}
-    variables = {"PEERS": json.dumps(peers), "LISTEN": listen, "DATA": "/data/node", **secret_of(page)}
-    with Site(folder, hosts.values()) as site:
-        pods = [Container(site, host, {"NODE": name, **variables}, folder) for name, host in hosts.items()]
-        for pod in pods:
-            pod.start(["python", "-c", EMBEDDED])
-        for pod in pods:
-            probe(pod.host, {"port": 50051, "service": "readiness"})
-        pods[2].stop(35)
-        pods[2].start(["python", "-c", EMBEDDED])
-        probe(pods[2].host, {"port": 50051, "service": "readiness"})
+def unexported(files, addresses):
+    """Return the metrics of the alerts, and of the dashboards for actors and Raft, for which no node has a sample."""
+    groups = read_rules((FOLDER / "alerts.yml").read_text("utf-8"))["groups"]
+    queries = [rule["expr"] for group in groups for rule in group["rules"]]
+    for name in ("actors", "raft"):
+        panels = json.loads((FOLDER / "dashboards" / f"{name}.json").read_text("utf-8"))["panels"]
+        queries += [target["expr"] for panel in panels for target in panel.get("targets", ())]
+    wanted = {metric for query in queries for metric in asked_for(query)[0] if ":" not in metric}
+    for address in addresses:
+        with urllib.request.urlopen(f"http://{address}/metrics") as page:
+            wanted -= set(re.findall(r"^\w+", page.read().decode(), re.MULTILINE))
+    of_other_kind = OF_AN_ORBIT_NODE if files.is_embedded else OF_A_GROUP
+    return sorted(name for name in wanted if not (AFTER_AN_EVENT.match(name) or of_other_kind.match(name)))
 
 
 if __name__ == "__main__":
-    {"docker": docker, "kubernetes": kubernetes, "embedded": embedded}[sys.argv[1]](Path(sys.argv[2]))
+    example = {"docker": docker, "systemd": systemd, "kubernetes": kubernetes}[sys.argv[1]]
+    example(Deployment(sys.argv[2]), Path(sys.argv[3]))

@@ -9,6 +9,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "scripts"))
 collect_ignore_glob = []
 if find_spec("prometheus_client") is None:
     collect_ignore_glob += [
+        "test_alerts_of_nodes.py",
         "test_multiprocess_traces.py",
         "test_scraped_cluster.py",
         "test_prometheus*.py",

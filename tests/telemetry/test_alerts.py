@@ -1,23 +1,11 @@
 """Alert rules, evaluated by promtool."""
 
-import json
-import subprocess
-from pathlib import Path
-
 import pytest
 
-from support.prometheus_server import PROMTOOL, needs_promtool
-from support.promql import read_rules
+from support.alerts import NAMES, unexpected_alerts
+from support.prometheus_server import needs_promtool
 
 pytestmark = [pytest.mark.once, needs_promtool, pytest.mark.slow]
-
-ALERTS = Path(__file__).parents[2] / "docs" / "deploy" / "alerts.yml"
-NAMES = [
-    rule["alert"]
-    for group in read_rules(ALERTS.read_text("utf-8"))["groups"]
-    for rule in group["rules"]
-    if "alert" in rule
-]
 
 SERVER = 'job="shop", instance="a", grpc_method="shop.Shop/Buy"'
 CLIENT = 'job="shop", instance="a", grpc_method="shop.Shop/Buy", grpc_target="dns:///shop:1"'
@@ -26,6 +14,7 @@ UNFINISHED = f"orbit_transactions_unfinished{{{NODE}}}"
 UNFINISHED_SINCE = f"orbit_transactions_unfinished_since_seconds{{{NODE}}}"
 REFUSED = f"orbit_transactions_refused{{{NODE}}}"
 LOG_FAILING = f"orbit_shared_log_failing{{{NODE}}}"
+REMINDERS = f'orbit_reminders_failing{{{NODE}, orbit_actor="Wallet"}}'
 STORE_FAILING = 'orbit_state_store_failing{job="shop", instance="a", orbit_node="a", orbit_cause="unavailable"}'
 STORE_ROLLBACKS = 'orbit_state_store_rollbacks_total{job="shop", instance="a", orbit_node="a"}'
 
@@ -104,6 +93,10 @@ CASES = {
         {"OrbitNodeUnreachable", "OrbitNodeCannotReachPeers"},
     ),
     "a stopped voter": (checks("missing_voters", {"a": "1x40"}), {"OrbitRaftVoterMissing"}),
+    "a clock that is behind": (checks("clock_offset_seconds", {"a": "-11x40", "b": "0x40"}), {"OrbitClockOff"}),
+    "a clock that was corrected": (checks("clock_offset_seconds", {"a": "7200x28 9x11"}), set()),
+    "a reminder that keeps failing": ({REMINDERS: "1x40"}, {"OrbitRemindersFail"}),
+    "a reminder that succeeds late": ({REMINDERS: "0x26 1x3 0x9"}, set()),
     "elections": ({raft("term", "a"): "1+1x40"}, {"OrbitRaftElections"}),
     "a slow state machine": ({raft("apply_lag", "a"): "2000x40"}, {"OrbitRaftApplyLag"}),
     "a doubt": ({doubts(): "1x40", doubts("_since_seconds"): "60x40"}, {"OrbitTransactionsInDoubt"}),
@@ -126,23 +119,7 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_each_metrics_scenario_fires_exactly_its_expected_prometheus_alerts(case, tmp_path):
     series, expected = CASES[case]
-    firing = 'sum(ALERTS{{alertname="{}", alertstate="firing"}})'
-    yes = [{"labels": "{}", "value": 1}]
-    test = {
-        "interval": "1m",
-        "input_series": [
-            {"series": one, "values": number if isinstance(number, str) else f"0+{number}x40"}
-            for one, number in series.items()
-        ],
-        "promql_expr_test": [
-            {"expr": firing.format(name), "eval_time": "30m", "exp_samples": yes if name in expected else []}
-            for name in NAMES
-        ],
-    }
-    path = tmp_path / "test.yml"
-    path.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": [test]}))
-    done = subprocess.run([PROMTOOL, "test", "rules", path], capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert not unexpected_alerts(series, expected, tmp_path)
 
 
 def test_every_alert_has_a_scenario_that_fires_it():
