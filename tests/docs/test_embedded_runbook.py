@@ -1,4 +1,4 @@
-"""Each procedure of the runbook, run by the page's commands against the program of deployment.md, with security.
+"""Each procedure of the runbook, run by the page's commands against docs/deploy/app.py, with security.
 
 To add a procedure, write its section, and a function with ``@procedure(TITLE)``. They run in the order of this file.
 """
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.once, pytest.mark.slow, pytest.mark.posix("the page's 
 
 PAGES = Path(__file__).parents[2] / "docs" / "operations"
 PAGE = (PAGES / "runbook.md").read_text("utf-8")
-PROGRAM = re.search(r"```py\n(# app.py\n.*?)```", (PAGES / "deployment.md").read_text("utf-8"), re.DOTALL)[1]
+PROGRAM = (PAGES.parent / "deploy" / "app.py").read_text("utf-8")
 SECTIONS = {
     section.partition("\n")[0]: [
         line.strip() for block in re.findall(r"```sh\n(.*?)\n *```", section, re.DOTALL) for line in block.splitlines()
