@@ -255,8 +255,8 @@ def test_every_imported_package_is_declared():
     needed = {DISTRIBUTIONS.get(name, name) for name in packages - sys.stdlib_module_names - PROVIDED}
     # These have compiled code, so they must not be declared: users of Validation, or of zstd, install them.
     compiled = {"protovalidate", "backports"}
-    # compression is in the standard library from Python 3.14.
-    assert needed - {one.name for one in requirements()} - {"compression"} == compiled
+    # These two are in the standard library from Python 3.14.
+    assert needed - {one.name for one in requirements()} - {"annotationlib", "compression"} == compiled
 
 
 @pytest.mark.parametrize("name", sorted(tricks.BOUNDED))

@@ -28,7 +28,7 @@ BUGS = {
     "a scan reads a replica that is behind": Bug(
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
     ),
-    "a reminder's changes overwrite others": Bug(Firing, "_swap", "{row: version_of(text)}", "{}"),
+    "a reminder's changes overwrite others": Bug(Firing, "_swap", "{stored.row: version_of(stored.text)}", "{}"),
     "a reminder is left out of the index": Bug(
         Documents, "writes", "if after.reminders and", "if not before.reminders and"
     ),
