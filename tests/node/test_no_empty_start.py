@@ -122,6 +122,18 @@ async def test_class_that_replaces_another_with_actors_is_refused_until_it_is_ac
         assert await nodes.nodes["a"].actor(Account, "ann").add() == 1
 
 
+ADDED = [Wallet, Account]
+REPLACED = [Account]
+
+
+async def test_check_against_a_group_admits_an_added_class_and_warns_of_one_that_replaces_another(cli, tmp_path):
+    async with wallets(tmp_path, "a") as nodes:
+        await nodes.nodes["a"].actor(Wallet, "ann").deposit(ONE)
+        assert "Compatible" in await cli("state check", f"{__name__}:ADDED", nodes.peers["a"])
+        _, output = await cli.attempt("state check", f"{__name__}:REPLACED", nodes.peers["a"])
+        assert "a Raft group refuses the new class Account" in output
+
+
 async def test_new_class_starts_beside_one_that_an_earlier_deployment_has_dropped(actor_cluster):
     class Other(Account):
         pass
@@ -187,6 +199,14 @@ async def test_repair_from_an_outdated_document_erases_nothing_unless_it_is_forc
         assert await wallet.read() == Purse(ONE)
         await cli("state put", address, "Wallet/ann", '{"state": {"balance": "7", "notes": []}}')
         assert await wallet.read() == Purse(Decimal(7))
+
+
+async def test_repair_with_another_type_of_key_names_the_option(cli, tmp_path):
+    async with wallets(tmp_path, "a") as nodes:
+        await nodes.nodes["a"].actor(Wallet, 7).deposit(ONE)
+        document = await cli("state show", nodes.peers["a"], "Wallet/7", "--key-type", "int", "--json")
+        status, output = await cli.attempt("state put", nodes.peers["a"], "Wallet/7", document)
+        assert (status, "--key-type" in output, "remove" in output) == (2, True, False)
 
 
 async def test_commands_name_an_unknown_type_the_form_of_a_value_and_the_leaders(cli, tmp_path):

@@ -184,7 +184,7 @@ class _GatewayInvoker(Invoker):
             self._silent.setdefault(link, anyio.current_time())
             self._check_now[link].set()
         elif all(gateway.needs_token for gateway in self._gateways):
-            remedy = "pass connect(..., interceptors=[BearerToken(token)])"
+            remedy = "pass connect() the cluster's security=, or interceptors=[BearerToken(token)]"
             raise _TokenRequired(Status.UNAUTHENTICATED, f"{error}; {remedy}") from error
 
     def _note_rejection(self, route: Route, rejected: AwaitedInvocation) -> None:

@@ -287,16 +287,13 @@ async def _copies(store: StateStore, history: History, version: int, contained: 
     return unconverted_copies(history, version, contained, raised)
 
 
-async def review(
-    store: StateStore, actor_type: str, schema: ActorSchema, definitions: Mapping[str, ActorDefinition]
-) -> Review:
+async def review(store: StateStore, actor_type: str, schema: ActorSchema, contained: Mapping[str, int]) -> Review:
     """Compare a schema with those of the store, and write nothing. Raises the errors of :func:`history_in`.
 
-    ``definitions`` are the classes that are deployed with it.
+    ``contained`` has the version of each other class's state that is a part of this one.
     """
     record = await store.load(record_of(actor_type))
     history = history_in(record, actor_type)
-    contained = contained_states(actor_type, definitions)
     findings = history.findings(schema) + await _copies(store, history, schema["version"], contained)
     if findings and not await has_actors(store, actor_type):
         history, findings = history.without_conflicts(schema), []
@@ -343,7 +340,8 @@ class SchemaGuard:
         """Compare all pending types, and write nothing. Raises :class:`Incompatible`, and the errors of the store."""
         errors: list[str] = []
         for name in sorted(self.pending - self.earlier.keys()):
-            errors += (await review(store, name, self.schemas[name], self.definitions)).errors(name, self._option)
+            found = await review(store, name, self.schemas[name], contained_states(name, self.definitions))
+            errors += found.errors(name, self._option)
         if errors:
             raise _incompatible(errors)
 
@@ -365,12 +363,13 @@ class SchemaGuard:
 
     async def _record(self, store: StateStore, name: str) -> None:
         schema = self.schemas[name]
+        contained = contained_states(name, self.definitions)
         for _ in range(_ATTEMPTS):
-            found = await review(store, name, schema, self.definitions)
+            found = await review(store, name, schema, contained)
             if errors := found.errors(name, self._option):
                 raise _incompatible(errors)
             history, gaps = review_steps(found.history, schema)
-            history = history.starting(schema).containing(schema["version"], contained_states(name, self.definitions))
+            history = history.starting(schema).containing(schema["version"], contained)
             if await save(store, name, found.record, history):
                 for warning in found.warnings(name):
                     _log.warning("a class differs from its stored state: %s", warning)

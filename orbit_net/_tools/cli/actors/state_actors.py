@@ -52,7 +52,7 @@ import json
 import json as json_format
 import os
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -395,6 +395,14 @@ class EditedDocument(NamedTuple):
     version: int | None
 
 
+def _how_to_put(document: Mapping[str, Any], actor: str) -> str:
+    """Return the remedy for a document of another actor than the one that the command names."""
+    named = naming(actor)
+    if document.get("type") == named["type"] and str(document.get("key")) == str(named["key"]):
+        return "its key has another type: pass the --key-type that 'state list' shows for it"
+    return f'to put its state into {actor}, remove its fields "id" and "version"'
+
+
 def read_document(source: str, actor: str) -> EditedDocument:
     """Return the content of a document, given as text, ``@FILE`` or ``-``. Raises :class:`CommandError`."""
     name, document = _parse(source)
@@ -403,10 +411,7 @@ def read_document(source: str, actor: str) -> EditedDocument:
     if unknown := [field for field in document if field not in _FIELDS]:
         raise CommandError(f'{name} has the unknown field {unknown[0]!r}; the fields of the state belong in "state"', 2)
     if document.get("id", actor) != actor:
-        raise CommandError(
-            f'{name} is that of {document["id"]}; to put its state into {actor}, remove its fields "id" and "version"',
-            2,
-        )
+        raise CommandError(f"{name} is that of {document['id']}; {_how_to_put(document, actor)}", 2)
     schema = document.get("schema", 0)
     if "schema" in document and (type(schema) is not int or not 0 < schema < 1 << 32):
         raise CommandError(f'the field "schema" of {name} is {schema!r}; it must be a positive integer', 2)
