@@ -142,7 +142,13 @@ class Actor(Generic[State]):
         idempotency_key: str | None = None,
     ) -> Other:
         """Return a typed proxy of another actor; see :meth:`ActorNode.actor`."""
-        proxy: Other = _owner(self).proxy(actor_class, key, timeout, idempotency_key)
+        owner = _owner(self)
+        try:
+            proxy: Other = owner.proxy(actor_class, key, timeout, idempotency_key)
+        except ConfigurationError as error:
+            if (turn := calling.get()) is not None:
+                turn.note_invalid_call("another actor", error)
+            raise
         return proxy
 
     def delete_state(self) -> None:
@@ -171,7 +177,7 @@ class Actor(Generic[State]):
             after: The delay until it first fires, in seconds or as a timedelta. The default is ``every``.
             at: The time at which it first fires, with a time zone, instead of ``after``. If that has passed, it fires
                 once immediately, and a period still counts from ``at``.
-            every: The period, if it repeats. Periods that were missed entirely are skipped.
+            every: The period in elapsed time, if it repeats. Periods that were missed entirely are skipped.
         """
         turn = _turn(self)
         if at is not None:

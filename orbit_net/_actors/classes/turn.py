@@ -112,6 +112,11 @@ class Turn(WaitChain):
         if self.must_await_calls and not self.over:
             self._expected.append(_ExpectedCall(call, callee, method))
 
+    def note_invalid_call(self, callee: object, error: Exception) -> None:
+        """Abort a transaction, as after any other failed call. It would otherwise save only the caller's changes."""
+        if self.must_await_calls and not self.over:
+            self.aborted = self.aborted or f"the transaction was aborted: the call of {callee} is invalid: {error}"
+
     def _check_calls_started(self) -> None:
         """Raise :class:`InvocationFailed` for a missing ``await``, which would save only a part of the changes."""
         unstarted = [each for each in self._expected if getcoroutinestate(each.call) == CORO_CREATED]

@@ -65,14 +65,19 @@ class ActorProxy:
         async def call(*positional: Any, **named: Any) -> Any:
             # Check the arguments locally, as a direct call would. Send them by position if possible, which every peer
             # accepts.
-            if not named:
-                method.check(positional, named)
-                given: Any = list(positional)
-            elif not positional and method.has(named):
-                given = named
-            else:
-                given = _named(method.signature.bind(None, *positional, **named))
-            return await ref.carry(name, given, method.signature)
+            try:
+                if not named:
+                    method.check(positional, named)
+                    given: Any = list(positional)
+                elif not positional and method.has(named):
+                    given = named
+                else:
+                    given = _named(method.signature.bind(None, *positional, **named))
+                return await ref.carry(name, given, method.signature)
+            except (TypeError, ConfigurationError) as error:
+                if (turn := calling.get()) is not None:
+                    turn.note_invalid_call(ref.reference, error)
+                raise
 
         # Hot path: outside an actor, a call has no turn that must know of it.
         return call if calling.get() is None else _TurnsMethod.of(call, ref.reference, name)

@@ -59,6 +59,8 @@ _HAND_OVER: Final = 5.0
 _SUSPENSION: Final = 300.0
 """Seconds by which a suspended reminder is postponed each time: the longest delay of any failed reminder."""
 _MAX_SUSPENDED: Final = 1_000_000
+_RETRYING: Final = "retrying"
+_SUSPENDED: Final = "and waits for the next Raft leader, as after a deployment"
 
 
 class _Stored(NamedTuple):
@@ -216,7 +218,8 @@ class Firing:
         else:
             self._suspended.pop((reference, due.name), None)
         reason = await self._save(begun, due, step, failure)
-        self._report(reference, due.now, due.name, due.reminder.method, due.reminder.due, reason)
+        outlook = _SUSPENDED if step.would_repeat else _RETRYING
+        self._report(reference, due.now, due.name, due.reminder.method, due.reminder.due, reason, outlook)
         return None
 
     async def _save(
@@ -250,11 +253,18 @@ class Firing:
             await self._store.swap({stored.row: version_of(stored.text)}, writes)
 
     def _report(
-        self, reference: AddressableReference, started: int, name: str, method: str, due: int, failure: str | None
+        self,
+        reference: AddressableReference,
+        started: int,
+        name: str,
+        method: str,
+        due: int,
+        failure: str | None,
+        outlook: str = _RETRYING,
     ) -> None:
         late, seconds = max(started - due, 0) / 1_000, max(self._now() - started, 0) / 1_000
         emit_reminder(reference, name, method, late, seconds, failed=failure is not None)
         if failure is not None:
             _log.warning(
-                "reminder %r of %s failed, retrying: %s", name, reference, failure, extra={"actor": str(reference)}
+                "reminder %r of %s failed, %s: %s", name, reference, outlook, failure, extra={"actor": str(reference)}
             )

@@ -82,6 +82,9 @@ class WaitChain:
     def expect_start(self, call: Coroutine[Any, Any, Any], callee: AddressableReference, method: str) -> None:
         """Record the coroutine of a proxy's call that the turn has created. A plain actor may leave it unstarted."""
 
+    def note_invalid_call(self, callee: object, error: Exception) -> None:
+        """Record that a call of another actor was refused before it was sent. A plain actor may catch that."""
+
     def end(self) -> None:
         """Mark the turn or hook as finished."""
         self.over = True

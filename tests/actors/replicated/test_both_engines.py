@@ -1,6 +1,7 @@
 """The same classes give the same results and types of error in a Raft group and on a node with a store."""
 
 import inspect
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal, getcontext, localcontext
@@ -58,6 +59,13 @@ class Probe(Actor[Box]):
             await self.actor(Wallet, "ann").deposit(-FIVE)
         except TooPoor:
             self.state.value = "caught"
+
+    @transactional
+    async def swallow_invalid(self, mistake: str) -> None:
+        self.state.runs += 1
+        with suppress(ConfigurationError, TypeError):
+            wallet = self.actor(Wallet, 1.5 if mistake == "key" else "ann")
+            await (wallet.deposit(sum=FIVE) if mistake == "name" else wallet.deposit("five"))
 
     @transactional
     async def circle(self, *keys: str) -> None:
@@ -165,6 +173,9 @@ CALLS = {
     "a state past the limit": ("fill", [600_000], InvocationFailed, Box()),
     "a re-entrant method that writes": ("sneak", [], InvocationFailed, Box()),
     "a failed nested call that is caught": ("swallow", [], TransactionAborted, Box()),
+    "an invalid nested key that is caught": ("swallow_invalid", ["key"], TransactionAborted, Box()),
+    "an unknown nested parameter that is caught": ("swallow_invalid", ["name"], TransactionAborted, Box()),
+    "an invalid nested argument that is caught": ("swallow_invalid", ["value"], TransactionAborted, Box()),
     "a chain": ("circle", ["b", "c"], None, Box(runs=1)),
     "a call that comes back": ("circle", ["b", "a"], InvocationFailed, Box()),
     "a missing await": ("forget", [], InvocationFailed, Box()),
