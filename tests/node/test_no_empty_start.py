@@ -57,6 +57,23 @@ async def test_lone_voter_adds_its_listed_voters_once_all_are_up_and_then_surviv
         assert await states_of(nodes.nodes["a"]) == {"ann": Purse(ONE)}
 
 
+async def test_program_adds_the_listed_voters_while_the_lone_voter_does(tmp_path):
+    async with wallets(tmp_path, started=False) as nodes:
+        everyone = nodes.peers
+        nodes.peers = {"a": everyone["a"]}
+        await nodes.start("a")
+        await nodes.stop()
+        nodes.peers = everyone
+        await nodes.start("a")
+        await nodes.start("b", "c", wait=False)
+        raft = nodes.nodes["a"].raft
+        await until(lambda: len(raft.status().membership.members) > 1)
+        async with anyio.create_task_group() as tasks:
+            for name in "cbcb":
+                tasks.start_soon(raft.add_node, name, everyone[name])
+        assert voters_of(nodes.nodes["a"]) == "abc"
+
+
 async def test_lone_voter_does_not_add_a_removed_node_that_has_its_log(tmp_path, monkeypatch):
     async def noting(growth):
         answers.append(await are_all_empty(growth))

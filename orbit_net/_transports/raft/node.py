@@ -816,10 +816,18 @@ class RaftNode:
         self._require_messages("change the members")
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
         # node that is not the leader fails immediately.
-        await self.wait_until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
         limit = self.config.limit(timeout)
-        index, _ = await self._settle(driver, limit, driver.change_membership(target, encode_command(command)))
-        return index
+        while True:
+            await self.wait_until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
+            previous = driver.core.log.membership_index
+            try:
+                index, _ = await self._settle(driver, limit, driver.change_membership(target, encode_command(command)))
+            except ProposalDropped:
+                is_overtaken = driver.is_leader and driver.core.log.membership_index != previous
+                if not is_overtaken:  # by a change that has waited for the same one
+                    raise
+            else:
+                return index
 
     def _require_messages(self, operation: str) -> None:
         if self._has_only_calls:
