@@ -208,7 +208,8 @@ def _is_reference(actor_class: type, first: Parameter) -> bool:
         return first.kind is not Parameter.VAR_KEYWORD
     if first.kind is Parameter.KEYWORD_ONLY:
         return False
-    types = _type_names(first.annotation)
+    imported = getattr(inspect.getattr_static(actor_class, "__init__"), "__globals__", {})  # perhaps under an alias
+    types = {getattr(imported.get(name), "__name__", name) for name in _type_names(first.annotation)}
     if types == {"AddressableReference"}:
         return True
     if first.name.strip("_") in _REFERENCE_NAMES:

@@ -185,6 +185,14 @@ class Order:
 
 
 @dataclass
+class Fortune:
+    total: Decimal
+
+    def __post_init__(self):
+        self.total += Decimal("0.01")
+
+
+@dataclass
 class Audited:
     history: Any
 
@@ -203,6 +211,7 @@ class Seasonal(tzinfo):
 
 REFUSED = {
     "a constructor that adds": (Order, lambda: Order(20), r"\.total: the constructor of Order changes it each time"),
+    "one that adds a cent to much": (Fortune, lambda: Fortune(Decimal(10**18)), "the constructor of Fortune"),
     "such a class in a list": (list[Order], lambda: [Order(20)], r"\[0\]\.total: the constructor of Order"),
     "a constructor that appends": (Audited, lambda: Audited([]), r"\.history: the constructor of Audited"),
     "a missing key that a string requires": (Form, dict, "'name' of Form is missing"),
@@ -232,6 +241,31 @@ async def test_value_that_would_change_is_refused_as_an_argument_and_as_a_result
     with pytest.raises(InvocationFailed, match=reason):
         await maker.give()
     assert await maker.count() == 0
+
+
+@dataclass
+class Shares:
+    weights: list[float]
+    exact: dict[int, Decimal]
+    owners: list[int]
+
+    def __post_init__(self):
+        self.weights = [each / sum(self.weights) for each in self.weights]
+        self.exact = {owner: each / sum(self.exact.values()) for owner, each in self.exact.items()}
+        self.owners = list(set(self.owners))
+
+
+async def test_constructor_may_change_the_rounding_and_the_order_each_time(start):
+    class Sharer(Actor[Count]):
+        async def echo(self, value: Shares) -> Shares:
+            return value
+
+    sharer, random = (await start(Sharer)).actor(Sharer), Random(1)
+    for _ in range(100):
+        amounts = [random.randrange(1, 1_000) for _ in range(5)]
+        shares = Shares(amounts, dict(enumerate(map(Decimal, amounts))), [7, 15, 7])
+        found = await sharer.echo(shares)
+        assert (found.weights, sorted(found.owners)) == (pytest.approx(shares.weights), [7, 15])
 
 
 async def test_constructor_that_recomputes_a_stale_field_is_accepted(start):
@@ -415,7 +449,12 @@ async def test_scan_and_watch_by_name_yield_none_only_for_a_deleted_actor(actor_
 
 
 def with_constructor(parameters):
-    names = {"AddressableReference": AddressableReference, "Optional": Optional, "Any": Any}
+    names = {
+        "AddressableReference": AddressableReference,
+        "Ref": AddressableReference,
+        "Optional": Optional,
+        "Any": Any,
+    }
     exec(f"def __init__(self, {parameters}): self.given = [*locals().values()][1]", names)
 
     class Built(Actor[Count]):
@@ -433,6 +472,7 @@ CONSTRUCTORS = {
     "reference=None": "the reference",
     "who: AddressableReference | None = None": "the reference",
     "who: Optional['AddressableReference'] = None": "the reference",
+    "who: 'Ref | None' = None": "the reference",
     "who: 'model.AddressableReference | None' = None": "the reference",
     "dry_run: bool = False": "False",
     "retries=3": "3",

@@ -14,6 +14,7 @@ from orbit_net._actors.state.failing import FailingReminder, failing_reminders
 from orbit_net._actors.state.listing import Listed
 from orbit_net._actors.state_service import _failing_page
 from orbit_net._base.aio.slices import Breaks
+from orbit_net._transports.raft.system.entries import LEADERS_ID, encode
 from orbit_net._transports.raft.system.state import SystemState
 
 
@@ -58,7 +59,7 @@ async def test_census_is_exact_although_entries_are_applied_while_it_counts(has_
     def write():
         row = random.choice([f"{RECORD}W%C3%A4llet/{random.randrange(60)}", f"{RECORD}#schema/Wallet", "other/1/row"])
         text = random.choice([None, record("ż" * random.randrange(9)), record(failures=random.randrange(4))])
-        system._write(1, True, None, {row: text}, None)
+        system.apply(1, encode(LEADERS_ID, "writes", True, None, {row: text}, None))
 
     async def keep_writing():
         while True:

@@ -17,12 +17,14 @@ from collections import Counter
 from contextlib import suppress
 from copy import deepcopy
 from functools import cache, partial
+from operator import eq
 from types import GenericAlias, MemberDescriptorType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, Final, Self, Union, get_args, get_origin, get_type_hints
 
 import betterproto2
 
 from orbit_net._actors.actor_type import StoredAs, name_of, signature_of
+from orbit_net._actors.classes.encoding.alike import is_alike
 from orbit_net._actors.classes.encoding.attributes import is_kept, shared_attributes
 from orbit_net._actors.classes.encoding.compiled import compiled
 from orbit_net._actors.classes.encoding.conversion import (
@@ -278,20 +280,20 @@ def of_dataclass(kind: Any, fields: Mapping[str, Converter], *, stored: bool, se
     def verify(value: Any, written: Any) -> None:
         copy = decode(isolated(written))
         if stored:
-            check_unchanged(value, copy, "would change it on reading")
+            check_unchanged(value, copy, eq, "would change it on reading")
             check_attributes(value, copy)
         elif sent and not is_same(value, copy):
             # A constructor that normalises or recomputes a field leaves its own result alone.
             rewritten = {key: within(segment, write, getattr(copy, name)) for name, key, segment, _, write in writers}
-            check_unchanged(copy, decode(isolated(rewritten)), _CHANGES_EACH_TIME)
+            check_unchanged(copy, decode(isolated(rewritten)), is_alike, _CHANGES_EACH_TIME)
 
     def isolated(written: Any) -> Any:
         return deepcopy(written) if sent and has_any else written  # the constructor may change a part in place
 
-    def check_unchanged(value: Any, copy: Any, problem: str) -> None:
+    def check_unchanged(value: Any, copy: Any, is_equal: Callable[[Any, Any], bool], problem: str) -> None:
         for name, _, segment, _, write in writers:
             mine, other = getattr(value, name), getattr(copy, name, _MISSING)
-            if mine != other and within(segment, write, mine) != within(segment, write, other):
+            if not is_equal(mine, other) and within(segment, write, mine) != within(segment, write, other):
                 raise Mismatch(f"the constructor of {kind.__name__} {problem}", segment)
 
     def check_attributes(value: Any, copy: Any) -> None:
