@@ -1,13 +1,13 @@
 # Prometheus rules for programs that use orbit_net: name this file under rule_files. docs/reference/metrics.md
-# says what each metric is.
+# says what each metric is. The nodes of one cluster must be one job.
 groups:
   - name: orbit_net calls
     rules:
-      # Server errors only, not invalid requests.
+      # Server errors only, not invalid requests. The library's own streams last as long as their connections, and are left out.
       - record: job_method:grpc_server_call_errors:ratio_rate5m
-        expr: sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count{grpc_status=~"UNKNOWN|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m])) / sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count[5m]))
+        expr: sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count{grpc_method!~"(orbit|grpc.health).*/(OpenStream|Exchange|ReadStates|Watch)", grpc_status=~"UNKNOWN|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL|UNAVAILABLE|DATA_LOSS"}[5m])) / sum by (job, grpc_method) (rate(grpc_server_call_duration_seconds_count[5m]))
       - record: job_method:grpc_server_call_duration_seconds:p99_rate5m
-        expr: histogram_quantile(0.99, sum by (job, grpc_method, le) (rate(grpc_server_call_duration_seconds_bucket[5m])))
+        expr: histogram_quantile(0.99, sum by (job, grpc_method, le) (rate(grpc_server_call_duration_seconds_bucket{grpc_method!~"(orbit|grpc.health).*/(OpenStream|Exchange|ReadStates|Watch)"}[5m])))
       - alert: OrbitCallsFail
         expr: job_method:grpc_server_call_errors:ratio_rate5m > 0.05
         for: 5m
@@ -68,6 +68,14 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} can serve calls"
           description: "'orbit-net status' shows each node's reason. See 'Check the group' in the runbook, or 'No node can serve' in 'Operating an OrbitNode'."
+      - alert: OrbitNodesGone
+        expr: max by (job) (max_over_time(orbit_node_serving[1d])) unless max by (job) (orbit_node_serving)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} exports metrics any more"
+          description: They are all down, or Prometheus cannot reach them. If you have retired the cluster, the alert ends after a day.
       # Only an OrbitNode withdraws. An EmbeddedNode that no other node can connect to raises OrbitRaftNodeAlone.
       - alert: OrbitNodeUnreachable
         expr: max by (job, orbit_node) (orbit_node_unreachable) == 1

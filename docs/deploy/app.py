@@ -50,10 +50,12 @@ async def main() -> None:
     """Run the node until SIGTERM."""
     name = os.environ["NODE"]
     secrets = os.environ["ORBIT_NET_SECURITY_SECRETS"].split(",")
+    data = os.environ.get("DATA", f"data/{name}")
+    logging.getLogger("app").info("starting %s with the folder %s", name, data)
     node = EmbeddedNode(
         name,
         json.loads(os.environ["PEERS"]),
-        data=os.environ.get("DATA", f"data/{name}"),
+        data=data,
         listen=os.environ.get("LISTEN"),
         actors=ACTORS,
         security=ClusterSecurity(secret=ClusterSecret(*secrets)),
@@ -64,5 +66,8 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    for variable in ("NODE", "PEERS", "ORBIT_NET_SECURITY_SECRETS"):
+        if variable not in os.environ:
+            raise SystemExit(f"set the environment variable {variable}")
     logging.basicConfig(level=logging.INFO)
     anyio.run(main)

@@ -1,5 +1,7 @@
 """Alert rules, evaluated by promtool."""
 
+import re
+
 import pytest
 
 from support.alerts import NAMES, unexpected_alerts
@@ -66,6 +68,14 @@ CASES = {
     "few failures": ({**calls(failing=12), **tries(retries=12)}, set()),
     "failures": (calls(failing=60), {"OrbitCallsFail", "OrbitClientCallsFail"}),
     "slow calls": (calls(slow=20), {"OrbitCallsSlow"}),
+    "long and broken streams of the library": (
+        {
+            re.sub('grpc_method="[^"]*"', 'grpc_method="orbit.shared.ConnectionService/OpenStream"', name): number
+            for name, number in calls(failing=60, slow=600).items()
+            if name.startswith("grpc_server")
+        },
+        set(),
+    ),
     "retries": ({**calls(), **tries(attempts=1_000, retries=400)}, {"OrbitManyRetries"}),
     "a breaker that has opened": (
         {'orbit_breaker_open{job="shop", instance="a", grpc_target="b"}': "1x40"},
@@ -88,6 +98,8 @@ CASES = {
         set(),
     ),
     "a total outage": (checks("serving", {"a": "0x40", "b": "0x40"}), {"OrbitNoNodeServes"}),
+    "all nodes down": (checks("serving", {"a": "1x20 stale", "b": "1x20 stale"}), {"OrbitNodesGone"}),
+    "one node down": (checks("serving", {"a": "1x20 stale", "b": "1x40"}), set()),
     "a blocked port": (
         checks("unreachable", {"a": "1x40"}) | checks("failing_peers", {"b": "1x40"}),
         {"OrbitNodeUnreachable", "OrbitNodeCannotReachPeers"},

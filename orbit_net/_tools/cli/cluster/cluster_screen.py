@@ -188,7 +188,7 @@ def _troubles(overview: Overview) -> Iterator[Row]:
             yield Row([Cell(node.name), Cell(text, tone=Tone.WARNING)])
     for stored in overview.stored or ():
         if stored.failing_reminders:
-            text = f"{stored.type} has failing reminders: list them with `orbit-net state list --failing`"
+            text = f"{stored.type} has failing reminders: list them with `orbit-net state list TARGET --failing`"
             yield Row([Cell(""), Cell(text, tone=Tone.WARNING)])
 
 
