@@ -135,7 +135,7 @@ def test_cluster_commands_work_through_any_member_and_skip_dead_endpoints(cluste
     for name in ("m1", "m2"):
         status, printed, errors = orbit_net("move-leader", first, name)
         assert (status, errors) == (0, "")
-        assert printed.endswith(f" to {names[name]}\n")
+        assert printed.endswith(f" to {name}\n")
     status, _, errors = orbit_net("move-leader", first, "m9")
     assert (status, "there is no member 'm9'; the members are m" in errors) == (1, True)
     status, printed, _ = orbit_net("kv", "put", f"127.0.0.1:1,{first}", "a", "1", "--json")
