@@ -6,10 +6,10 @@ from orbit_net._actors.actor_type import idempotent, reentrant, stored_as
 from orbit_net._actors.client.cluster_client import ClusterClient, connect
 from orbit_net._actors.client.proxy import ActorProxy
 from orbit_net._actors.client.reference import ActorRef
-from orbit_net._actors.sharded.actor_node import ActorNode
-from orbit_net._actors.sharded.hosting.actor_server import ActorServer
-from orbit_net._actors.sharded.settings import ActorSettings
 from orbit_net._base.lazy import lazy_exports
+from orbit_net._orbit_node.actor_node import ActorNode
+from orbit_net._orbit_node.hosting.actor_server import ActorServer
+from orbit_net._orbit_node.settings import ActorSettings
 from orbit_net._transports.streams.chain import CurrentInvocation, current_invocation
 from orbit_net._transports.streams.connection_service import Invoke, OrbitConnectionService, current_message
 from orbit_net._transports.streams.settings import LinkSettings

@@ -7,18 +7,18 @@ from orbit_net._transports.common.directory.incarnation import ActorClaim, Incar
 from orbit_net._transports.common.directory.resolver import Directory, LeasedDirectory, NodeChange, NodeResolver
 
 if TYPE_CHECKING:
-    from orbit_net._actors.sharded.etcd.client import EtcdClient
-    from orbit_net._actors.sharded.etcd.resolver import EtcdNodeResolver
-    from orbit_net._actors.sharded.etcd.settings import EtcdSettings
+    from orbit_net._orbit_node.etcd.client import EtcdClient
+    from orbit_net._orbit_node.etcd.resolver import EtcdNodeResolver
+    from orbit_net._orbit_node.etcd.settings import EtcdSettings
     from orbit_net._transports.common.directory.placement import Placement, by_tags, choose
     from orbit_net._transports.common.directory.static import StaticNodeResolver
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
         {
-            "orbit_net._actors.sharded.etcd.client": ["EtcdClient"],
-            "orbit_net._actors.sharded.etcd.resolver": ["EtcdNodeResolver"],
-            "orbit_net._actors.sharded.etcd.settings": ["EtcdSettings"],
+            "orbit_net._orbit_node.etcd.client": ["EtcdClient"],
+            "orbit_net._orbit_node.etcd.resolver": ["EtcdNodeResolver"],
+            "orbit_net._orbit_node.etcd.settings": ["EtcdSettings"],
             "orbit_net._transports.common.directory.placement": ["Placement", "by_tags", "choose"],
             "orbit_net._transports.common.directory.static": ["StaticNodeResolver"],
         },

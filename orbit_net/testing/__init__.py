@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from orbit_net._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from orbit_net._actors.sharded.durable.harness import ActorCluster
     from orbit_net._node.harness import ActorGroup
+    from orbit_net._orbit_node.durable.harness import ActorCluster
     from orbit_net.testing.channel import ChannelFor
     from orbit_net.testing.clock import VirtualClock, virtual_time
     from orbit_net.testing.faulty import Break, End, Fault, FaultyStream, Pause
@@ -19,7 +19,7 @@ else:
         __name__,
         {
             "orbit_net._node.harness": ["ActorGroup"],
-            "orbit_net._actors.sharded.durable.harness": ["ActorCluster"],
+            "orbit_net._orbit_node.durable.harness": ["ActorCluster"],
             "orbit_net.testing.channel": ["ChannelFor"],
             "orbit_net.testing.clock": ["VirtualClock", "virtual_time"],
             "orbit_net.testing.faulty": ["Break", "End", "Fault", "FaultyStream", "Pause"],

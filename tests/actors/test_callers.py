@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.actors import Actor, connect, reentrant
 from orbit_net.client import Channel

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net._rpc.call_variables import handled_call
 from orbit_net._transports.common.model.message import REMIND
 from orbit_net.actors import Actor

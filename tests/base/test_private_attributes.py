@@ -209,7 +209,7 @@ def test_enums_expose_the_value_and_missing_hooks():
 
 @relies_on("_unknown_fields")
 def test_betterproto2_unknown_fields_can_be_read_and_replaced():
-    """_rpc/codec and _actors/sharded/keyspace/watch_stream.py: read and write a message's unknown fields."""
+    """_rpc/codec and _orbit_node/keyspace/watch_stream.py: read and write a message's unknown fields."""
     message = ErrorInfo.parse(b"\x78\x01")
     assert message._unknown_fields == b"\x78\x01"
     message._unknown_fields = b"\x78\x02"

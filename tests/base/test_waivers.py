@@ -12,7 +12,7 @@ pytestmark = pytest.mark.once
 MAX_WAIVERS = 116
 """Lower this when you remove a waiver. Instead of adding one, give the name to a private class."""
 WHOLE_FILES = {
-    "_actors/sharded/node/running_calls.py",
+    "_orbit_node/node/running_calls.py",
     "_rpc/codec/merging/google.py",
     "_rpc/services/health/answer.py",
     "_rpc/services/health/reporter.py",

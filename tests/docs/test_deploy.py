@@ -15,8 +15,8 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.readiness import LIVENESS, READINESS
 from orbit_net._node.server import GRACE
+from orbit_net._orbit_node.node.readiness import LIVENESS, READINESS
 from orbit_net.cli import main
 from orbit_net.client import Channel
 from orbit_net.net import parse_target

@@ -9,7 +9,7 @@ from itertools import count
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.backup.recovery import force_new_cluster
+from orbit_net._orbit_node.node.backup.recovery import force_new_cluster
 from orbit_net._transports.transactions.transaction_id import is_of_other_group
 from orbit_net.errors import ConfigurationError, RaftError, StorageError
 from orbit_net.keyspace import Keyspace

@@ -6,13 +6,13 @@ from math import inf
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.checks import OrbitNodeChecks
 from orbit_net._actors.state_service import StateService
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._node.checks import EmbeddedChecks
 from orbit_net._operations import voter_check
 from orbit_net._operations.checks import Condition, NodeChecks, StoredCounts
 from orbit_net._operations.clock_check import offset_from_majority
+from orbit_net._orbit_node.node.checks import OrbitNodeChecks
 from orbit_net.errors import ConnectError, StorageError
 from orbit_net.model import NodeId
 from orbit_net.observe import NodeChecked, observe

@@ -2,8 +2,8 @@
 
 import pytest
 
-from orbit_net._actors.sharded.keyspace.core.commands import encode_request
-from orbit_net._actors.sharded.node.backup.recovery import BUMP, force_new_cluster
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net.keyspace import Keyspace
 from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.proto.etcdserverpb import PutRequest

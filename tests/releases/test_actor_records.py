@@ -12,8 +12,8 @@ from zoneinfo import ZoneInfo
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor
 from support.wallets import Wallet
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.classes.records import overflow
 from orbit_net._actors.classes.records.receipts import Receipt
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.durable.turns import overflow
+from orbit_net._orbit_node.stores.memory import MemoryStore
 
 FIXTURE = Path(__file__).parent / "data" / "evicted-keys-1.json"
 THEN = 1_800_000_000_000

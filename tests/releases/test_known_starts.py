@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.sharded.homes.starts import KnownStarts, Starts
-from orbit_net._actors.sharded.homes.store import RecordStore
+from orbit_net._orbit_node.homes.starts import KnownStarts, Starts
+from orbit_net._orbit_node.homes.store import RecordStore
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId
 

@@ -15,8 +15,8 @@ from administration.cluster import Cluster
 from administration.ledger import Ledger
 
 import orbit_net
-from orbit_net._actors.sharded.node.store.record import recorded_identity
 from orbit_net._base.aio.gather import gather
+from orbit_net._orbit_node.node.store.record import recorded_identity
 from orbit_net.actors import connect
 from support import upgrade_app
 from support.releases import COMMITS, LAST, check_out

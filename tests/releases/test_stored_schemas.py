@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import EUROS, balance, check, purse

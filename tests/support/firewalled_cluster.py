@@ -8,7 +8,7 @@ import anyio
 import pytest
 from anyio import to_thread
 
-from orbit_net._actors.sharded.node.configuration.sections import MEMORY
+from orbit_net._orbit_node.node.configuration.sections import MEMORY
 from orbit_net.actors import Actor
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode

@@ -4,7 +4,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
 
-from orbit_net._actors.sharded.etcd.settings import LocalFirst
+from orbit_net._orbit_node.etcd.settings import LocalFirst
 from orbit_net.client import Channel
 from orbit_net.directory import EtcdClient
 from orbit_net.keyspace import Keyspace, KeyspaceServer

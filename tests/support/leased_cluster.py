@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import anyio
 
-from orbit_net._actors.sharded.etcd import membership, ownership
+from orbit_net._orbit_node.etcd import membership, ownership
 from orbit_net.actors import ActorNode, LinkSettings, current_invocation
 from orbit_net.client import BackoffPolicy
 from orbit_net.directory import EtcdNodeResolver, EtcdSettings

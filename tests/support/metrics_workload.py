@@ -10,7 +10,7 @@ from uuid import uuid4
 import anyio
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.sharded.durable.harness import ActorCluster
+from orbit_net._orbit_node.durable.harness import ActorCluster
 from orbit_net.actors import Actor
 from orbit_net.client import (
     BackoffPolicy,

@@ -8,9 +8,9 @@ from itertools import count
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.store.backend import new_store
-from orbit_net._actors.sharded.stores.batching import BatchedStore
-from orbit_net._actors.sharded.stores.etcd import EtcdBackend, StateKeys
+from orbit_net._orbit_node.node.store.backend import new_store
+from orbit_net._orbit_node.stores.batching import BatchedStore
+from orbit_net._orbit_node.stores.etcd import EtcdBackend, StateKeys
 from orbit_net.directory import EtcdClient
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig

@@ -47,12 +47,12 @@ CODE_OBJECTS = {
 """Reads of a function's bytecode object: its names, constants, flags or file."""
 
 EXCEPTION_TEXTS = {
-    "_actors/sharded/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
+    "_orbit_node/etcd/client.py": "chooses the reaction to etcd's errors, whose statuses differ by version",
     "_operations/etcd/leader_route.py": "recognises an error of etcd's API by its prefix",
-    "_actors/sharded/node/configuration/sources.py": "takes the line number from tomllib's error",
+    "_orbit_node/node/configuration/sources.py": "takes the line number from tomllib's error",
     "_transports/common/postgres/errors.py": "finds why a driver or PgBouncer cannot connect, which has no code",
     "_transports/common/postgres/sockets.py": "recognises PyPy's plain RuntimeError for a failed TLS write",
-    "_actors/sharded/stores/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
+    "_orbit_node/stores/etcd.py": "recognises etcd's errors for a write that was not proposed, or is too large",
     "_rpc/cancellation.py": "finds a cancel scope's address in the text of anyio's CancelledError",
     "_rpc/client/web/http1.py": "cuts the quoted line, which may hold a cookie, from h11's error",
     "_rpc/codec/json/reader.py": "rewords Python's error for an integer with too many digits",
@@ -138,7 +138,7 @@ REQUIRED = {
     "telemetry/multiprocess.py": {"_at_fork_reinit", "_multiprocess"},
     "testing/clock.py": {"_clock_resolution", "_runner", "_selector"},
     # The packages in BOUNDED.
-    "_actors/sharded/keyspace/watch_stream.py": {"_unknown_fields"},
+    "_orbit_node/keyspace/watch_stream.py": {"_unknown_fields"},
     "_transports/common/postgres/connection.py": {"CoreConnection", "_sock"},
     "_transports/transactions/postgres/binding.py": {"_sock"},
     "_rpc/client/grpclib_events.py": {"_DispatchChannelEvents"},

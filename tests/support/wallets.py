@@ -10,8 +10,8 @@ from decimal import Decimal
 import anyio
 
 from orbit_net._actors.actor_type import name_of
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor, ActorNode, reentrant, transactional
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed, OrbitError

@@ -32,7 +32,7 @@ async def healthy_workload(number):
     workload = draw(f"{SEED} {number}")
     with load_control(False), pytest.MonkeyPatch.context() as patch:
         # The switch leaves the protection of leases on, which must be harmless too.
-        patch.setattr("orbit_net._actors.sharded.hosting.leased_work._STALL", inf)
+        patch.setattr("orbit_net._orbit_node.hosting.leased_work._STALL", inf)
         async with serving(replace(workload, is_limited=False)) as harness:
             results = await harness.run(workload)
     assert failures(results) == []

@@ -23,7 +23,7 @@ OPENERS = {"connect_tcp", "connect_unix", "create_tcp_listener", "create_unix_li
         "_rpc/codec",
         "_transports/raft/core",
         "_transports/transactions/core",
-        "_actors/sharded/keyspace/core",
+        "_orbit_node/keyspace/core",
     ],
 )
 def test_sans_io_modules_use_no_io_clock_randomness_or_logging(core):

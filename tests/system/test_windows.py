@@ -17,8 +17,8 @@ import anyio.lowlevel
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from orbit_net._actors.sharded.node.configuration.kinds import FilePath
 from orbit_net._base.aio.overlapped import OverlappedAcceptor, running_proactor
+from orbit_net._orbit_node.node.configuration.kinds import FilePath
 from orbit_net._rpc.server.signals import SignalWatch
 from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net._transports.common.wal import LocalFiles

@@ -6,11 +6,11 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.etcd.batcher import Batcher
-from orbit_net._actors.sharded.etcd.resolver import release_unclaimed
-from orbit_net._actors.sharded.keyspace.core.request_checks import check_txn
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.aio.tasks import TaskOwner
+from orbit_net._orbit_node.etcd.batcher import Batcher
+from orbit_net._orbit_node.etcd.resolver import release_unclaimed
+from orbit_net._orbit_node.keyspace.core.request_checks import check_txn
 from orbit_net._rpc.deadline import inherited_deadline
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import AddressableNotFound, ClusterError, OrbitError, OrbitTimeout

@@ -8,7 +8,7 @@ import pytest
 from anyio.abc import SocketAttribute
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.sharded.etcd.settings import LocalFirst
+from orbit_net._orbit_node.etcd.settings import LocalFirst
 from orbit_net.directory import EtcdClient, EtcdNodeResolver, EtcdSettings
 from orbit_net.errors import ConfigurationError, OrbitTimeout, RpcError
 from orbit_net.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus, StringKey

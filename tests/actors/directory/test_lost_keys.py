@@ -30,7 +30,7 @@ async def break_watch(members):
 @pytest.mark.parametrize("change", ["deleted", "replaced"])
 @pytest.mark.parametrize("watch", ["intact", "broken", "compacted"])
 async def test_only_the_activation_whose_key_has_changed_ends(monkeypatch, watch, change):
-    monkeypatch.setattr("orbit_net._actors.sharded.etcd.claims._CHECK_BATCH", 2)
+    monkeypatch.setattr("orbit_net._orbit_node.etcd.claims._CHECK_BATCH", 2)
     shelf = Shelf()
     async with leased(book_on(shelf), {"a": 30}) as members:
         node, store = members.nodes["a"], members.etcd.store

@@ -5,7 +5,7 @@ import logging
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.etcd.node_record import decode_node, encode_node
+from orbit_net._orbit_node.etcd.node_record import decode_node, encode_node
 from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net.codec import Codec
 from orbit_net.directory import EtcdNodeResolver, StaticNodeResolver

@@ -6,8 +6,8 @@ from itertools import count
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.etcd.resolver import release_unclaimed
-from orbit_net._actors.sharded.keyspace.core.request_checks import check_txn, operations_of
+from orbit_net._orbit_node.etcd.resolver import release_unclaimed
+from orbit_net._orbit_node.keyspace.core.request_checks import check_txn, operations_of
 from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net._transports.common.directory.placement import choose
 from orbit_net.actors import current_invocation

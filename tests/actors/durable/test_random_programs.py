@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from orbit_net._actors.classes.turn import Turn
-from orbit_net._actors.sharded.durable.harness import ActorCluster
+from orbit_net._orbit_node.durable.harness import ActorCluster
 from orbit_net.errors import InvocationFailed
 from support.mutation import mutate
 from support.scripted_actors import run, scripted

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._actors.sharded.hosting.mailbox import Mailbox, Turn
+from orbit_net._orbit_node.hosting.mailbox import Mailbox, Turn
 from orbit_net.model import Failure
 
 

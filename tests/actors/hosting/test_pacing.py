@@ -9,7 +9,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net._rpc.overload.pacer import current_pacer
 from orbit_net.actors import Actor, ActorSettings, reentrant, stored_as, transactional
 from orbit_net.errors import ConnectionLost, OrbitError, OrbitTimeout, Overloaded

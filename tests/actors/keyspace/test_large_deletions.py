@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.core.commands import encode_request
-from orbit_net._actors.sharded.keyspace.services import key_value
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.keyspace.services import key_value
 from orbit_net._transports.raft.applying.applier import _stepwise
 from orbit_net.errors import RpcError
 from orbit_net.keyspace import Keyspace

@@ -5,7 +5,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.core.lease_clock import LeaseClock
+from orbit_net._orbit_node.keyspace.core.lease_clock import LeaseClock
 from orbit_net.proto.etcdserverpb import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,

@@ -6,7 +6,7 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.forwarding import KeyspaceRoute
+from orbit_net._orbit_node.keyspace.forwarding import KeyspaceRoute
 from orbit_net.errors import NotLeader, RpcError
 from orbit_net.proto.etcdserverpb import (
     Compare,

@@ -6,11 +6,11 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace import commit_notice
-from orbit_net._actors.sharded.stores.backend import Rejected
-from orbit_net._actors.sharded.stores.batching import BatchedStore
-from orbit_net._actors.sharded.stores.etcd import EtcdBackend, StateKeys
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.keyspace import commit_notice
+from orbit_net._orbit_node.stores.backend import Rejected
+from orbit_net._orbit_node.stores.batching import BatchedStore
+from orbit_net._orbit_node.stores.etcd import EtcdBackend, StateKeys
 from orbit_net._transports.raft.core.raft import RaftCore
 from orbit_net._transports.raft.running.driver import Driver
 from orbit_net.errors import OrbitError, RpcError

@@ -5,9 +5,9 @@ from functools import cache
 import pytest
 from grpclib.exceptions import GRPCError
 
-from orbit_net._actors.sharded.keyspace.core.commands import encode_request
-from orbit_net._actors.sharded.keyspace.core.execution import complete
-from orbit_net._actors.sharded.keyspace.core.request_cost import OF_ANYONE, OF_CLIENTS, check_cost, check_parts
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.keyspace.core.execution import complete
+from orbit_net._orbit_node.keyspace.core.request_cost import OF_ANYONE, OF_CLIENTS, check_cost, check_parts
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import (
     Compare,

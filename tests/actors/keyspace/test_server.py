@@ -178,7 +178,7 @@ async def test_unstarted_keyspace_member_returns_unavailable():
 
 
 async def test_range_over_too_many_keys_is_rejected_unless_limited_or_count_only(monkeypatch):
-    monkeypatch.setattr("orbit_net._actors.sharded.keyspace.services.key_value._MAX_KEYS", 3)
+    monkeypatch.setattr("orbit_net._orbit_node.keyspace.services.key_value._MAX_KEYS", 3)
     every = {"key": b"\0", "range_end": b"\0"}
     async with keyspace_cluster() as cluster:
         kv = KvStub(cluster["a"].channel)

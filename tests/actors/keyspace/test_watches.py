@@ -5,7 +5,7 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
 from orbit_net.errors import RpcError
 from orbit_net.keyspace import KeyspaceConfig
 from orbit_net.proto.etcdserverpb import (

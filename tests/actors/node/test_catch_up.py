@@ -6,8 +6,8 @@ from dataclasses import replace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.features.raft_probe import CatchUp, LeaderLog
-from orbit_net._actors.sharded.node.peer_probe import get_progress
+from orbit_net._orbit_node.node.features.raft_probe import CatchUp, LeaderLog
+from orbit_net._orbit_node.node.peer_probe import get_progress
 from orbit_net._transports.raft.node import Position
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -220,7 +220,7 @@ async def test_learner_serves_but_is_ready_only_after_its_promotion(tmp_path):
 async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while_it_replays_the_log(
     tmp_path, caplog, monkeypatch
 ):
-    monkeypatch.setattr("orbit_net._actors.sharded.node.features.raft._INTERVAL", 0.05)
+    monkeypatch.setattr("orbit_net._orbit_node.node.features.raft._INTERVAL", 0.05)
     async with running(tmp_path) as nodes:
         before = nodes.leader().raft.status().membership
         node = await nodes.start("d")
@@ -240,7 +240,7 @@ async def test_new_member_is_not_reported_as_removed_before_it_is_added_or_while
 @pytest.mark.parametrize("is_leader_old", [False, True])
 async def test_followers_become_ready_if_authorize_denies_reports(tmp_path, caplog, monkeypatch, is_leader_old):
     if is_leader_old:
-        monkeypatch.setattr("orbit_net._actors.sharded.node.operator_service.PROGRESS_ONLY", "never-sent")
+        monkeypatch.setattr("orbit_net._orbit_node.node.operator_service.PROGRESS_ONLY", "never-sent")
 
     def authorize(call):
         return "operators only" if call.method.endswith("GetReport") else None

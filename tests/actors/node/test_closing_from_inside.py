@@ -6,8 +6,8 @@ import anyio
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_net._actors.sharded.node.readiness import Stage
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net.actors import Actor, reentrant
 from orbit_net.client import Channel, Stub
 from orbit_net.errors import OrbitError

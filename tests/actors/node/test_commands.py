@@ -19,8 +19,8 @@ import anyio
 import pytest
 from anyio.from_thread import start_blocking_portal
 
-from orbit_net._actors.sharded.node.configuration.keys import KEYS
 from orbit_net._base.log.escape import printable
+from orbit_net._orbit_node.node.configuration.keys import KEYS
 from orbit_net._tools.cli.node.program import notify, watchdog_pause
 from orbit_net._tools.cli.node.reloader import changes, run_reloading
 from orbit_net.cli import main

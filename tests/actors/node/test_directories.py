@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.directories import JoinedDirectory, PeerDirectory
+from orbit_net._orbit_node.node.directories import JoinedDirectory, PeerDirectory
 from orbit_net.directory import EtcdNodeResolver
 from orbit_net.errors import AddressableNotFound
 from orbit_net.model import AddressableReference, NodeId, NodeInfo, NodeStatus, key_of

@@ -6,7 +6,7 @@ from contextlib import closing
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.readiness import Stage
+from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net._transports.common.wal import RecordLog
 from orbit_net._transports.transactions.core.records import Decided
 from orbit_net.client import Channel
@@ -81,7 +81,7 @@ async def run(file):
 
 
 def print_features():
-    private = ("orbit_net._actors.sharded.", "orbit_net._transports.")
+    private = ("orbit_net._orbit_node.", "orbit_net._transports.")
     packages = {name.removeprefix(one).split(".")[0] for one in private for name in sys.modules if name.startswith(one)}
     print(*sorted(packages & {"keyspace", "raft"}))
 """

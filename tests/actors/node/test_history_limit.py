@@ -11,8 +11,8 @@ from statistics import fmean
 import pytest
 
 from orbit_net import _actors, _transports
-from orbit_net._actors.sharded.keyspace import server
-from orbit_net._actors.sharded.keyspace.server import Retention
+from orbit_net._orbit_node.keyspace import server
+from orbit_net._orbit_node.keyspace.server import Retention
 from orbit_net.actors import Actor
 from orbit_net.node import NodeConfig, OrbitNode
 

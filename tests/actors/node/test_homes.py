@@ -10,11 +10,11 @@ from threading import Lock
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.homes.directory import HomeDirectory
-from orbit_net._actors.sharded.homes.encoding import view_to_proto
-from orbit_net._actors.sharded.homes.record import Record
-from orbit_net._actors.sharded.homes.store import RecordStore
 from orbit_net._operations.etcd.member_list import number_of
+from orbit_net._orbit_node.homes.directory import HomeDirectory
+from orbit_net._orbit_node.homes.encoding import view_to_proto
+from orbit_net._orbit_node.homes.record import Record
+from orbit_net._orbit_node.homes.store import RecordStore
 from orbit_net._transports.common.wal import files
 from orbit_net._transports.transactions.placement.custody import Custody
 from orbit_net.cli import main
@@ -224,8 +224,8 @@ async def back_up_and_run_on(nodes, names):
 
 @slow
 async def test_copy_of_a_running_folder_is_refused_after_later_commits(tmp_path, monkeypatch):
-    monkeypatch.setattr("orbit_net._actors.sharded.homes.directory._RETRY", 0.02)
-    monkeypatch.setattr("orbit_net._actors.sharded.homes.directory._REFRESH", 0.02)
+    monkeypatch.setattr("orbit_net._orbit_node.homes.directory._RETRY", 0.02)
+    monkeypatch.setattr("orbit_net._orbit_node.homes.directory._REFRESH", 0.02)
 
     def stored(path):
         return json.loads((tmp_path / path).read_text())["value"]
@@ -681,7 +681,7 @@ async def test_node_does_not_start_from_an_unfinished_restore(tmp_path):
 
 def test_2pc_shard_ownership_record_of_a_newer_format_is_rejected(tmp_path, monkeypatch):
     with monkeypatch.context() as patch, closing(RecordStore(tmp_path)) as store:
-        patch.setattr("orbit_net._actors.sharded.homes.record._FORMAT", 2)
+        patch.setattr("orbit_net._orbit_node.homes.record._FORMAT", 2)
         assert store.load() == Record(fresh=True)
     with closing(RecordStore(tmp_path)) as store, pytest.raises(StorageError, match="newer format"):
         store.load()

@@ -5,10 +5,10 @@ from itertools import permutations
 
 import pytest
 
-from orbit_net._actors.sharded.homes.core import MEMORY, HomesCore, merge_states, shards_of
-from orbit_net._actors.sharded.homes.encoding import view_from_proto, view_to_proto
-from orbit_net._actors.sharded.homes.record import Record
 from orbit_net._operations.backup.parts import decode_states, encode_states
+from orbit_net._orbit_node.homes.core import MEMORY, HomesCore, merge_states, shards_of
+from orbit_net._orbit_node.homes.encoding import view_from_proto, view_to_proto
+from orbit_net._orbit_node.homes.record import Record
 from orbit_net._transports.common.directory.placement import choose
 from orbit_net._transports.transactions.transaction_id import as_text
 from orbit_net.errors import DecodeError, TransactionRefused

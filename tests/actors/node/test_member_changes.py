@@ -14,8 +14,8 @@ import anyio
 import pytest
 from anyio import to_thread
 
-from orbit_net._actors.sharded.node.peer_probe import peer_statuses
 from orbit_net._operations.etcd.member_list import number_of
+from orbit_net._orbit_node.node.peer_probe import peer_statuses
 from orbit_net.actors import Actor
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.core.commands import encode_request
-from orbit_net._actors.sharded.node.readiness import Stage
 from orbit_net._operations import service as operator_service
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError, StorageError
 from orbit_net.model import AddressableReference, NodeId, key_of

@@ -8,10 +8,10 @@ from itertools import product
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.services import protection
 from orbit_net._operations import service as operator_service
 from orbit_net._operations.etcd.key_range import bounds, overlaps
 from orbit_net._operations.etcd.member_list import number_of
+from orbit_net._orbit_node.keyspace.services import protection
 from orbit_net.actors import Actor, connect
 from orbit_net.cli import main
 from orbit_net.client import Channel, ChannelSettings

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.peer_probe import get_progress, peer_statuses
+from orbit_net._orbit_node.node.peer_probe import get_progress, peer_statuses
 from orbit_net.actors import Actor
 from orbit_net.client import Channel
 from orbit_net.errors import RpcError
@@ -48,7 +48,7 @@ async def test_internal_error_of_the_leader_does_not_count_as_caught_up(running,
         [follower] = cluster.keys() - {cluster.leader()}
         probe = cluster[follower]._parts.features[0]._probe
         assert await probe.leader_log() is not None
-        monkeypatch.setattr("orbit_net._actors.sharded.node.operator_service.progress_of", lambda *_: 1 / 0)
+        monkeypatch.setattr("orbit_net._orbit_node.node.operator_service.progress_of", lambda *_: 1 / 0)
         assert await probe.leader_log() is None
 
 

@@ -7,8 +7,8 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.keyspace.forwarding import KeyspaceRoute
-from orbit_net._actors.sharded.node import rebalancer
+from orbit_net._orbit_node.keyspace.forwarding import KeyspaceRoute
+from orbit_net._orbit_node.node import rebalancer
 from orbit_net._tools.cli.cluster.node_screen import _facts
 from orbit_net.actors import Actor, stored_as
 from orbit_net.client import Channel

@@ -10,8 +10,8 @@ import anyio
 import pytest
 
 import orbit_net
-from orbit_net._actors.sharded.etcd.settings import LocalFirst
-from orbit_net._actors.sharded.node.store.backend import new_store
+from orbit_net._orbit_node.etcd.settings import LocalFirst
+from orbit_net._orbit_node.node.store.backend import new_store
 from orbit_net._rpc.http2.keepalive import Keepalive, KeepaliveAction, KeepalivePacer, PacedKeepalive
 from orbit_net._rpc.transport.connection import Connection
 from orbit_net._rpc.transport.delivery import Delivery
@@ -40,14 +40,14 @@ pytestmark = pytest.mark.anyio
 PACKAGE = Path(orbit_net.__file__).parent
 CONNECTIONS = {
     "_transports/streams/link.py": ["Actor links"],
-    "_actors/sharded/actor_node.py": ["Requests beside the links"],
-    "_actors/sharded/etcd/client.py": ["Directory", "State in etcd or the key space"],
+    "_orbit_node/actor_node.py": ["Requests beside the links"],
+    "_orbit_node/etcd/client.py": ["Directory", "State in etcd or the key space"],
     "_transports/transactions/claims/client.py": ["Claims"],
-    "_actors/sharded/homes/directory.py": ["Homes"],
-    "_actors/sharded/keyspace/server.py": ["Key space forwarding"],
+    "_orbit_node/homes/directory.py": ["Homes"],
+    "_orbit_node/keyspace/server.py": ["Key space forwarding"],
     "_node/group_services.py": ["Key space forwarding"],
     "_actors/client/cluster_client.py": ["`connect()`"],
-    "_actors/sharded/node/reach/probe.py": ["Probes"],
+    "_orbit_node/node/reach/probe.py": ["Probes"],
     "_transports/raft/sending/grpc_transport.py": ["Raft"],
     "_transports/common/postgres/connection.py": ["State in PostgreSQL"],
     "_transports/transactions/sending/grpc_transport.py": ["Transactions"],
@@ -146,9 +146,9 @@ def test_postgresql_probes_follow_the_transport_settings_unless_the_url_has_its_
     pytest.importorskip("pg8000")
     made = []
     monkeypatch.setattr(
-        "orbit_net._actors.sharded.stores.postgres.postgres_backend", lambda one, *_, **__: made.append(one)
+        "orbit_net._orbit_node.stores.postgres.postgres_backend", lambda one, *_, **__: made.append(one)
     )
-    monkeypatch.setattr("orbit_net._actors.sharded.node.store.backend.BatchedStore", lambda *_: None)
+    monkeypatch.setattr("orbit_net._orbit_node.node.store.backend.BatchedStore", lambda *_: None)
     state = {"postgres": f"postgresql://orbit@db/orbit{query}"}
     new_store(NodeConfig.load(node={"name": "a"}, state=state, transport={"keep_alive_interval": 17}))
     times = [int(made[0].parameters[f"keepalives_{name}"]) for name in ("idle", "interval", "count")]

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.routing.invocation_router import OwnerSearch
+from orbit_net._orbit_node.routing.invocation_router import OwnerSearch
 from support.cluster import cluster, owned_by
 from support.event_recorder import Witness
 from support.settle import until

@@ -10,7 +10,7 @@ import pytest
 
 import orbit_net
 from orbit_net._actors.client.invoker import Invoker
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.streams.call_order import Place, PlacedInvocation, placed_invocation
 from orbit_net.actors import Actor, ActorSettings, LinkSettings

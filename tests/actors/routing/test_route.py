@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._actors.sharded.routing.invocation_router import MAX_DELIVERIES, route
+from orbit_net._orbit_node.routing.invocation_router import MAX_DELIVERIES, route
 from orbit_net.model import Failure, InfoRequest, Message, NodeId, RoutedUnicast, Unicast
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")

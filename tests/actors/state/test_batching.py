@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores import sqlite
-from orbit_net._actors.sharded.stores.backend import PAGE
 from orbit_net._actors.state.store import MAX_WRITES, CommitFailed, CommitUnknown, Write
+from orbit_net._orbit_node.stores import sqlite
+from orbit_net._orbit_node.stores.backend import PAGE
 from orbit_net.errors import StorageError
 from support.state_stores import outcomes, store_of
 

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores import sqlite
-from orbit_net._actors.sharded.stores.sql import SqlBackend
+from orbit_net._orbit_node.stores import sqlite
+from orbit_net._orbit_node.stores.sql import SqlBackend
 from orbit_net._transports.raft import node as raft_node
 from orbit_net.errors import StorageError
 from orbit_net.node import NodeConfig, OrbitNode

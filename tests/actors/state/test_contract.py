@@ -6,8 +6,8 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_ID, MAX_WRITES, Conflict, Due, Fenced, Record, Write
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from support.keyspace_cluster import keyspace_cluster
 from support.state_stores import keyspace_store, new_namespace, outcomes, store_of
 from support.timeouts import HANG

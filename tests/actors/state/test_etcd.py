@@ -4,8 +4,8 @@ from unittest.mock import ANY
 
 import pytest
 
-from orbit_net._actors.sharded.stores.etcd_wire import BatchStub
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown, Due, Record, Write
+from orbit_net._orbit_node.stores.etcd_wire import BatchStub
 from orbit_net.errors import ConnectionLost, StorageError
 from orbit_net.keyspace import KeyspaceConfig
 from orbit_net.proto.etcdserverpb import PutRequest

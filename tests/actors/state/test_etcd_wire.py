@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from orbit_net._actors.sharded.stores.etcd import StateKeys
-from orbit_net._actors.sharded.stores.etcd_wire import BatchResponse
 from orbit_net._actors.state.store import CommitUnknown, Write
+from orbit_net._orbit_node.stores.etcd import StateKeys
+from orbit_net._orbit_node.stores.etcd_wire import BatchResponse
 from orbit_net._rpc.codec.parser_steps import parser_steps
 from orbit_net._rpc.codec.steps import drain
 from orbit_net.errors import DecodeError

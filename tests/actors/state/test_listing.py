@@ -8,10 +8,10 @@ import anyio
 import pytest
 
 import orbit_net.sync
-from orbit_net._actors.sharded.node.store.backend import state_keys
 from orbit_net._actors.state.listing import list_actors
 from orbit_net._actors.state.store import MAX_WRITES, Record, Write
 from orbit_net._operations import service as operator_service
+from orbit_net._orbit_node.node.store.backend import state_keys
 from orbit_net.actors import connect
 from orbit_net.errors import ConfigurationError, RpcError, StorageError
 from orbit_net.model import Int32Key

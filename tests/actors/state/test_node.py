@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from orbit_net._actors.sharded.node.store.backend import StoreKind, store_kind
+from orbit_net._orbit_node.node.store.backend import StoreKind, store_kind
 from orbit_net.actors import connect
 from orbit_net.cli import main
 from orbit_net.errors import ConfigurationError, StorageError

@@ -10,8 +10,8 @@ from pathlib import Path
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores.backend import Unusable
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown, Due, Record, Write
+from orbit_net._orbit_node.stores.backend import Unusable
 from orbit_net.errors import StorageError
 from support.postgres_server import PASSWORD, missing_postgres, replicated
 from support.settle import until

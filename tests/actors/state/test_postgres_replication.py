@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._actors.sharded.stores.postgres_replication import Horizons
+from orbit_net._orbit_node.stores.postgres_replication import Horizons
 
 WRAP = 2**32
 

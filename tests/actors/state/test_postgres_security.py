@@ -13,7 +13,7 @@ import anyio
 import pytest
 from pg8000.dbapi import Connection, InterfaceError
 
-from orbit_net._actors.sharded.stores.backend import Unusable
+from orbit_net._orbit_node.stores.backend import Unusable
 from orbit_net._transports.common.postgres.connection import Connector, PostgresConnection
 from orbit_net._transports.common.postgres.dbapi import DbApiConnection
 from orbit_net._transports.common.postgres.errors import cause_of

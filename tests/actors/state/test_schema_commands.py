@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 from orbit_net._actors.classes.schema import migration
-from orbit_net._actors.sharded.node import schemas
+from orbit_net._orbit_node.node import schemas
 from orbit_net._tools.cli.actors import state_survey
 from orbit_net._tools.cli.failure import RPC_STATUS
 from orbit_net.cli import main

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.stores import sqlite
 from orbit_net._actors.state.store import CommitFailed, Due, Record, Write
+from orbit_net._orbit_node.stores import sqlite
 from orbit_net.errors import StorageError
 from support.state_stores import store_of
 from support.stored_data import unpack

@@ -14,8 +14,8 @@ from contextlib import aclosing, closing
 
 import pytest
 
-from orbit_net._actors.sharded.stores import sqlite
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.stores import sqlite
 from support.timeouts import HANG
 
 pytestmark = pytest.mark.anyio
@@ -63,7 +63,7 @@ PROGRAM = """
 import json, os, sys
 from pathlib import Path
 import anyio
-from orbit_net._actors.sharded.stores.sqlite import sqlite_backend
+from orbit_net._orbit_node.stores.sqlite import sqlite_backend
 from orbit_net._actors.state.store import Write
 from orbit_net.errors import StorageError
 

@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.store import guard as store_guard
-from orbit_net._actors.sharded.node.store.backend import new_store
-from orbit_net._actors.sharded.node.store.record import recorded_identity, recorded_save
-from orbit_net._actors.sharded.node.store.rules import WrongStore
-from orbit_net._actors.sharded.stores import copying
-from orbit_net._actors.sharded.stores.identity import read_identity
+from orbit_net._orbit_node.node.store import guard as store_guard
+from orbit_net._orbit_node.node.store.backend import new_store
+from orbit_net._orbit_node.node.store.record import recorded_identity, recorded_save
+from orbit_net._orbit_node.node.store.rules import WrongStore
+from orbit_net._orbit_node.stores import copying
+from orbit_net._orbit_node.stores.identity import read_identity
 from orbit_net._tools.cli.cluster.node_screen import node_screen
 from orbit_net._tools.cli.cluster.node_status import LastReports
 from orbit_net.cli import main

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node import store_host
-from orbit_net._actors.sharded.node.store import guard as store_guard
-from orbit_net._actors.sharded.node.store import rules as store_rules
 from orbit_net._base.aio.gather import gather
+from orbit_net._orbit_node.node import store_host
+from orbit_net._orbit_node.node.store import guard as store_guard
+from orbit_net._orbit_node.node.store import rules as store_rules
 from orbit_net.actors import Actor
 from orbit_net.errors import OrbitError
 from orbit_net.node import NodeConfig, OrbitNode
@@ -49,7 +49,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(store_guard, "_INTERVAL", 0.1)
     monkeypatch.setattr(store_host, "_INTERVAL", 0.1)
     monkeypatch.setattr(store_host, "outage_grace", lambda timeout: 2 * timeout + 0.2)
-    monkeypatch.setattr("orbit_net._actors.sharded.durable.background.poller._RETRY", 0.2)
+    monkeypatch.setattr("orbit_net._orbit_node.durable.background.poller._RETRY", 0.2)
 
 
 @pytest.fixture

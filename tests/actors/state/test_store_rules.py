@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.sharded.node.store.guard import StoreHealth
-from orbit_net._actors.sharded.node.store.record import record_save, recorded_save
-from orbit_net._actors.sharded.node.store.rules import (
+from orbit_net._orbit_node.node.store.guard import StoreHealth
+from orbit_net._orbit_node.node.store.record import record_save, recorded_save
+from orbit_net._orbit_node.node.store.rules import (
     Outage,
     StoreClaim,
     WrongStore,
@@ -14,7 +14,7 @@ from orbit_net._actors.sharded.node.store.rules import (
     check_record,
     next_outage,
 )
-from orbit_net._actors.sharded.stores.identity import Identity, decode_identity
+from orbit_net._orbit_node.stores.identity import Identity, decode_identity
 from orbit_net._transports.common.wal.folders import NODE, check_folder
 from orbit_net.errors import StorageError
 from orbit_net.model import NodeId

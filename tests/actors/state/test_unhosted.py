@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.store import unhosted
-from orbit_net._actors.sharded.node.store.backend import state_keys
-from orbit_net._actors.sharded.node.store.unhosted import UnhostedTypes, unhosted_types
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.node.store import unhosted
+from orbit_net._orbit_node.node.store.backend import state_keys
+from orbit_net._orbit_node.node.store.unhosted import UnhostedTypes, unhosted_types
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor
 from orbit_net.cli import main
 from orbit_net.directory import EtcdClient

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.parts import server_settings as node_settings
+from orbit_net._orbit_node.node.parts import server_settings as node_settings
 from orbit_net._rpc.http2 import H2Connection, WireSettings
 from orbit_net._rpc.http2.adaptive_window import AdaptiveFlowControl
 from orbit_net._rpc.http2.receive_window import ReceiveWindow

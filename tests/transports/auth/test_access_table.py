@@ -11,8 +11,8 @@ import anyio
 import pytest
 
 from orbit_net._actors.classes.repair import Repair
-from orbit_net._actors.sharded.durable.turns.repair_turns import invocation_of
 from orbit_net._operations import service as operator_service
+from orbit_net._orbit_node.durable.turns.repair_turns import invocation_of
 from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import RpcError
 from orbit_net.model import AddressableReference, Message, MessageConverter, NodeId, NodeStatus, StringKey

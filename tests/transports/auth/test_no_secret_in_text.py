@@ -9,8 +9,8 @@ import traceback
 
 import pytest
 
-from orbit_net._actors.sharded.etcd.client import EtcdClient
-from orbit_net._actors.sharded.node.configuration.sections import SecuritySettings
+from orbit_net._orbit_node.etcd.client import EtcdClient
+from orbit_net._orbit_node.node.configuration.sections import SecuritySettings
 from orbit_net._rpc.http2.metadata import encode_metadata
 from orbit_net.channelz import Channelz, ChannelzRegistry
 from orbit_net.client import Channel, TlsConfig, TlsMaterial

@@ -17,8 +17,8 @@ import anyio
 import pytest
 
 from orbit_net import grpcio, sync
-from orbit_net._actors.sharded.node.configuration.keys import KEYS, SECTIONS
-from orbit_net._actors.sharded.node.configuration.unused import SECURITY_KEYS, unused_settings
+from orbit_net._orbit_node.node.configuration.keys import KEYS, SECTIONS
+from orbit_net._orbit_node.node.configuration.unused import SECURITY_KEYS, unused_settings
 from orbit_net._rpc.server.startup import Startup
 from orbit_net._tools.cli.node import program, serve
 from orbit_net._tools.cli.node.application import new_server

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from orbit_net._actors.sharded.node.backup.recovery import BUMP, force_new_cluster
+from orbit_net._orbit_node.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._transports.raft.applying.carried_log import CarriedLog
 from orbit_net._transports.raft.core.outcomes import Conflict
 from orbit_net.errors import StateMachineFailed, StorageError

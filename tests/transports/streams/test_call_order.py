@@ -10,8 +10,8 @@ from random import Random
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.routing.invocation_router import MAX_DELIVERIES
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.routing.invocation_router import MAX_DELIVERIES
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net._transports.common.directory.placement import choose
 from orbit_net.actors import Actor, ActorNode, ClusterClient, LinkSettings, reentrant
 from orbit_net.client import BackoffPolicy

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_net._actors.sharded.hosting.mailbox import OVERLOADED
+from orbit_net._orbit_node.hosting.mailbox import OVERLOADED
 from orbit_net._transports.streams.fault import LOST_BY_BLOCKING, Fault, HopFailed, classify, rejection
 from orbit_net._transports.streams.pending_invocation import RelayedInvocation
 from orbit_net._transports.streams.reply_to import LOST

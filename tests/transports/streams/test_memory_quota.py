@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_net._actors.sharded.hosting.actor_server import ActivationQuota
+from orbit_net._orbit_node.hosting.actor_server import ActivationQuota
 from orbit_net._transports.streams.memory_quota import MOST_UNANSWERED, Budget, footprint
 from orbit_net.model import AddressableReference, Invocation, StringKey
 

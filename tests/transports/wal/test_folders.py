@@ -6,7 +6,7 @@ from hashlib import sha256
 
 import pytest
 
-from orbit_net._actors.sharded.keyspace.backup import with_checksum
+from orbit_net._orbit_node.keyspace.backup import with_checksum
 from orbit_net._transports.common.wal import RecordLog
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import DecodeError, StorageCorrupted, StorageError

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from orbit_net._actors.sharded.homes.store import RecordStore
+from orbit_net._orbit_node.homes.store import RecordStore
 from orbit_net._transports.common.wal import RecordLog, files, stuck_writes
 from orbit_net._transports.transactions.core.effects import Effects
 from orbit_net._transports.transactions.core.records import Decided

@@ -9,8 +9,8 @@ from urllib.parse import unquote
 import anyio
 import typer
 
-from orbit_net._actors.sharded.stores.identity import ID_FORM
 from orbit_net._base.log.escape import printable
+from orbit_net._orbit_node.stores.identity import ID_FORM
 from orbit_net._tools.cli.actors import state_actors, state_schemas
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions

@@ -6,11 +6,11 @@ from typing import Final
 import anyio
 
 from orbit_net._actors.classes.schema.guard import approve
-from orbit_net._actors.sharded.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
-from orbit_net._actors.sharded.stores.batching import BatchedStore
-from orbit_net._actors.sharded.stores.copying import copy as copy_records
-from orbit_net._actors.sharded.stores.copying import retire
-from orbit_net._actors.sharded.stores.identity import accept_store
+from orbit_net._orbit_node.node.store.backend import StoreKind, new_store, sqlite_file, store_kind
+from orbit_net._orbit_node.stores.batching import BatchedStore
+from orbit_net._orbit_node.stores.copying import copy as copy_records
+from orbit_net._orbit_node.stores.copying import retire
+from orbit_net._orbit_node.stores.identity import accept_store
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import StorageError
 from orbit_net.node import NodeConfig

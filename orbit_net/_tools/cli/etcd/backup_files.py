@@ -11,11 +11,11 @@ from typing import Annotated, BinaryIO, Final, Self
 import typer
 
 from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.sharded.node.backup.actor_records import count_actors
-from orbit_net._actors.sharded.node.backup.file import Backup, read_any_backup
 from orbit_net._actors.state.store import is_actor
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
+from orbit_net._orbit_node.node.backup.actor_records import count_actors
+from orbit_net._orbit_node.node.backup.file import Backup, read_any_backup
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync

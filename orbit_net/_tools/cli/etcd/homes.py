@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from orbit_net._actors.sharded.homes.core import names, shards_of
-from orbit_net._actors.sharded.homes.encoding import view_from_proto
 from orbit_net._operations.backup.parts import encode_states
+from orbit_net._orbit_node.homes.core import names, shards_of
+from orbit_net._orbit_node.homes.encoding import view_from_proto
 from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net.errors import RpcError
@@ -21,8 +21,8 @@ from orbit_net.status import Status
 from orbit_net.transactions import Stored
 
 if TYPE_CHECKING:
-    from orbit_net._actors.sharded.homes.core import View
-    from orbit_net._actors.sharded.node.backup.file import Backup
+    from orbit_net._orbit_node.homes.core import View
+    from orbit_net._orbit_node.node.backup.file import Backup
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
     from orbit_net.proto.orbit.node import GetHomesResponse

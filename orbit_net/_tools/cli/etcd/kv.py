@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 import anyio
 import typer
 
-from orbit_net._actors.sharded.etcd.client import end_of
+from orbit_net._orbit_node.etcd.client import end_of
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_bytes, input_lines
 from orbit_net._tools.cli.etcd.output import print_json, print_pair, print_pairs

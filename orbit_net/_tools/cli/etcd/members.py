@@ -7,10 +7,10 @@ from typing import Annotated
 import anyio
 import typer
 
-from orbit_net._actors.sharded.homes.core import MEMORY, UNKNOWN, names
-from orbit_net._actors.sharded.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.etcd.errors import BAD_URLS
+from orbit_net._orbit_node.homes.core import MEMORY, UNKNOWN, names
+from orbit_net._orbit_node.node.backup.recovery import BUMP, force_new_cluster
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, as_line, read_shards

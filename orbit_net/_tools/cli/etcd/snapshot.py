@@ -8,15 +8,15 @@ from typing import Annotated
 import anyio
 import typer
 
-from orbit_net._actors.sharded.node.backup.file import Backup
-from orbit_net._actors.sharded.node.backup.recovery import BUMP
-from orbit_net._actors.sharded.node.backup.recovery import restore as restore_folder
-from orbit_net._actors.sharded.node.backup.revisions import with_bumped_revision
-from orbit_net._actors.sharded.node.store.backend import StoreKind, store_kind
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded
 from orbit_net._operations.backup.embedded import EmbeddedBackup
+from orbit_net._orbit_node.node.backup.file import Backup
+from orbit_net._orbit_node.node.backup.recovery import BUMP
+from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
+from orbit_net._orbit_node.node.backup.revisions import with_bumped_revision
+from orbit_net._orbit_node.node.store.backend import StoreKind, store_kind
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, read_file, replacing, summary

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._actors.sharded.node.orbit_node import OrbitNode, service_names
+from orbit_net._orbit_node.node.orbit_node import OrbitNode, service_names
 from orbit_net._tools.cli.node.demands import check_server
 from orbit_net.errors import ConfigurationError
 from orbit_net.health import GrpcHealthService, HealthRegistry, ServingStatus
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from contextlib import AbstractAsyncContextManager
 
-    from orbit_net._actors.sharded.node.configuration.config import NodeConfig
+    from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net.server import WebSettings
 
 _NOT_A_PATH: Final = "expected a module, not a path; for shop/main.py, write shop.main:OBJECT"

@@ -12,11 +12,11 @@ from typing import Annotated, Any
 
 import typer
 
-from orbit_net._actors.sharded.node.configuration.keys import KEYS, PEERS, Key
-from orbit_net._actors.sharded.node.configuration.kinds import FilePath
-from orbit_net._actors.sharded.node.configuration.sources import FILE_VARIABLE, Setting, Settings, read_settings
-from orbit_net._actors.sharded.node.configuration.unused import unused_keys, unused_settings
 from orbit_net._base.switches import check_load_control
+from orbit_net._orbit_node.node.configuration.keys import KEYS, PEERS, Key
+from orbit_net._orbit_node.node.configuration.kinds import FilePath
+from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, Setting, Settings, read_settings
+from orbit_net._orbit_node.node.configuration.unused import unused_keys, unused_settings
 from orbit_net._tools.cli.parameters import Json
 from orbit_net._transports.common.auth.cluster_security import check_uses_ca
 from orbit_net.errors import ConfigurationError

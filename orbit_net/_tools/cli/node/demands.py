@@ -10,14 +10,14 @@ from difflib import get_close_matches
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._actors.sharded.node.configuration.keys import KEYS, PREFIX, REQUIRED
-from orbit_net._actors.sharded.node.configuration.sources import FILE_VARIABLE, read_settings
-from orbit_net._actors.sharded.node.configuration.unused import SECURITY_KEYS, changed_keys, unused_keys, warn
+from orbit_net._orbit_node.node.configuration.keys import KEYS, PREFIX, REQUIRED
+from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, read_settings
+from orbit_net._orbit_node.node.configuration.unused import SECURITY_KEYS, changed_keys, unused_keys, warn
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from orbit_net._actors.sharded.node.configuration.config import NodeConfig
-    from orbit_net._actors.sharded.node.configuration.sources import Settings
+    from orbit_net._orbit_node.node.configuration.config import NodeConfig
+    from orbit_net._orbit_node.node.configuration.sources import Settings
 
 _OF_TLS: Final = ("certificate", "private_key", "password", "ca", "client_verification", "minimum_version")
 _ATTRIBUTES: Final = {

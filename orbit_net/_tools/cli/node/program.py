@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._actors.sharded.node.readiness import LIVENESS, Stage
+from orbit_net._orbit_node.node.readiness import LIVENESS, Stage
 from orbit_net._tools.cli.node.application import new_node, new_server, yielded
 from orbit_net._tools.cli.node.startup import CommandStartup
 from orbit_net.errors import ConfigurationError
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
-    from orbit_net._actors.sharded.node.configuration.config import NodeConfig
-    from orbit_net._actors.sharded.node.orbit_node import OrbitNode
+    from orbit_net._orbit_node.node.configuration.config import NodeConfig
+    from orbit_net._orbit_node.node.orbit_node import OrbitNode
     from orbit_net.server import Server, WebSettings
 
     Check = Callable[[NodeConfig], None]

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.durable.background.backlog import Budget, Cohort
-from orbit_net._actors.sharded.durable.background.poller import ReminderPoller
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.durable.background.backlog import Budget, Cohort
+from orbit_net._orbit_node.durable.background.poller import ReminderPoller
 from orbit_net.actors import Actor
 from orbit_net.errors import InvocationFailed, StorageError
 from support.wallets import ScriptedStore

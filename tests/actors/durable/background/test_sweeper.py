@@ -13,8 +13,8 @@ from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.header import Header
 from orbit_net._actors.classes.records.archive import archive_of, with_archive
 from orbit_net._actors.classes.records.receipts import Receipts, read_receipts
-from orbit_net._actors.sharded.durable.background import sweeper
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES, Write
+from orbit_net._orbit_node.durable.background import sweeper
 from orbit_net._transports.streams.reply_to import SAVE_IN_DOUBT
 from orbit_net.actors import Actor, reentrant, transactional
 from orbit_net.errors import StorageError

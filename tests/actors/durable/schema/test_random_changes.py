@@ -19,8 +19,8 @@ from typing import Annotated, NamedTuple
 
 import pytest
 
-from orbit_net._actors.sharded.durable.harness import ActorCluster
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.durable.harness import ActorCluster
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.scripted_actors import run, scripted

@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
-from orbit_net._actors.sharded.durable.harness import ActorCluster
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.durable.harness import ActorCluster
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import check, migrate, purse
 

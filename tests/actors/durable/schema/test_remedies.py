@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 from orbit_net._actors.classes.schema.rules import RULES
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor, stored_as
 from support.purses import CENTS, EUROS, check, purse, put
 from support.scripted_actors import run

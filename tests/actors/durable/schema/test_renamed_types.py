@@ -6,7 +6,7 @@ from dataclasses import make_dataclass
 import pytest
 
 from orbit_net._actors.classes.schema.guard import approve
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import Actor, ActorNode, stored_as
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.errors import InvocationFailed

@@ -10,9 +10,9 @@ import anyio
 import pytest
 
 from orbit_net._actors.classes.schema.guard import approve, history_in
-from orbit_net._actors.sharded.durable.harness import ActorCluster
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import Write
+from orbit_net._orbit_node.durable.harness import ActorCluster
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.actors import stored_as
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitError, StorageError
 from support.scripted_actors import run, scripted

@@ -11,7 +11,7 @@ import pytest
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.schema.guard import approve, history_in
 from orbit_net._actors.classes.schema.schemas import schema_of
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.errors import ConfigurationError, InvocationFailed
 from support.purses import CENTS, EUROS, balance, check, migrate, overwrite, purse, put
 from support.scripted_actors import run, scripted

@@ -13,8 +13,8 @@ import pytest
 from orbit_net._actors.classes.records.archive import archive_of, fitted
 from orbit_net._actors.classes.records.inspection import describe
 from orbit_net._actors.classes.repair import Outcome, Repair
-from orbit_net._actors.sharded.durable.turns.repair_turns import invocation_of
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES, CommitFailed, CommitUnknown, Write
+from orbit_net._orbit_node.durable.turns.repair_turns import invocation_of
 from orbit_net._transports.common.model.message import REPAIR
 from orbit_net.actors import Actor
 from orbit_net.errors import InvocationFailed

@@ -9,8 +9,8 @@ from anyio.abc import SocketAttribute
 
 from orbit_net import sync
 from orbit_net._actors.client import cluster_client
-from orbit_net._actors.sharded.node.gates import join_gate
-from orbit_net._actors.sharded.node.readiness import Stage
+from orbit_net._orbit_node.node.gates import join_gate
+from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net.actors import LinkSettings, connect
 from orbit_net.client import Channel
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from orbit_net._actors.sharded.node.configuration.keys import KEYS
-from orbit_net._actors.sharded.node.configuration.sources import lines_of, read_settings
+from orbit_net._orbit_node.node.configuration.keys import KEYS
+from orbit_net._orbit_node.node.configuration.sources import lines_of, read_settings
 from orbit_net.client import ServiceConfig
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import (

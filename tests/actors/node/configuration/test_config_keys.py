@@ -5,8 +5,8 @@ from dataclasses import fields
 
 import pytest
 
-from orbit_net._actors.sharded.node.configuration.keys import KEYS, PEERS, REQUIRED, SECTIONS
-from orbit_net._actors.sharded.node.configuration.kinds import (
+from orbit_net._orbit_node.node.configuration.keys import KEYS, PEERS, REQUIRED, SECTIONS
+from orbit_net._orbit_node.node.configuration.kinds import (
     Bytes,
     Choice,
     Count,
@@ -25,7 +25,7 @@ from orbit_net._actors.sharded.node.configuration.kinds import (
     UrlPath,
     WholeSeconds,
 )
-from orbit_net._actors.sharded.node.configuration.sources import read_settings
+from orbit_net._orbit_node.node.configuration.sources import read_settings
 from orbit_net.node import ConfigValidationError, NodeConfig
 
 pytestmark = pytest.mark.once

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from orbit_net._actors.sharded.node.reach.crashes import Crashes
-from orbit_net._actors.sharded.node.reach.evidence import Evidence, Failure, Fault, Steadiness, Verdict
-from orbit_net._actors.sharded.node.reach.state import ReachState
-from orbit_net._actors.sharded.node.reach.withdrawal import Withdrawal
+from orbit_net._orbit_node.node.reach.crashes import Crashes
+from orbit_net._orbit_node.node.reach.evidence import Evidence, Failure, Fault, Steadiness, Verdict
+from orbit_net._orbit_node.node.reach.state import ReachState
+from orbit_net._orbit_node.node.reach.withdrawal import Withdrawal
 from orbit_net.model import NodeId, NodeStatus
 
 A, B, C = map(NodeId, "abc")

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.sharded.node.reach.evidence import Steadiness
+from orbit_net._orbit_node.node.reach.evidence import Steadiness
 from orbit_net._tools.cli.cluster import status
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net.actors import connect

@@ -13,7 +13,7 @@ from random import Random
 from tempfile import TemporaryDirectory
 from unittest import mock
 
-from orbit_net._actors.sharded.node.backup import recovery
+from orbit_net._orbit_node.node.backup import recovery
 from orbit_net.node import NodeConfig, NodeSettings
 from orbit_net.raft import DurableStorage, HardState, Membership, Snapshot
 from support.forced_logs import force_without_a_snapshot

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._actors.client.durable_ref import DurableRef
-from orbit_net._actors.sharded.durable.turns.runner import DurableRunner
-from orbit_net._actors.sharded.durable.turns.storage import Storage
-from orbit_net._actors.sharded.durable.turns.transaction import Transaction
-from orbit_net._actors.sharded.durable.turns.turn_context import TurnContext
-from orbit_net._actors.sharded.stores.memory import MemoryStore
+from orbit_net._orbit_node.durable.turns.runner import DurableRunner
+from orbit_net._orbit_node.durable.turns.storage import Storage
+from orbit_net._orbit_node.durable.turns.transaction import Transaction
+from orbit_net._orbit_node.durable.turns.turn_context import TurnContext
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from support.mutation import Bug
 
 __all__ = ["DURABLE_BUGS", "UNFENCED"]

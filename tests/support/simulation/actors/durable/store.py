@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import anyio
 
-from orbit_net._actors.sharded.stores.memory import MemoryStore
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown
+from orbit_net._orbit_node.stores.memory import MemoryStore
 from orbit_net.errors import StorageError
 
 __all__ = ["RemoteStore"]

@@ -1,0 +1,65 @@
+"""The backup file format of the etcd-compatible store: a snapshot followed by a SHA-256 checksum, as in etcd."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final
+
+from orbit_net._orbit_node.keyspace.core.keyspace import Keyspace
+from orbit_net._orbit_node.keyspace.core.snapshot import check_format
+from orbit_net.errors import DecodeError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
+
+
+_PAGE: Final = 512
+"""The data is padded to a multiple of this size. etcdctl detects the checksum by the remainder."""
+_CHECKSUM: Final = 32
+_PIECE: Final = 1_048_576
+
+
+def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the pieces of a snapshot, zeros up to the end of the page, and the SHA-256 of all that."""
+    digest, size = sha256(), 0
+    for piece in pieces:
+        digest.update(piece)
+        size += len(piece)
+        yield piece
+    rest = bytes(-size % _PAGE)
+    digest.update(rest)
+    yield rest + digest.digest()
+
+
+def read_backup(path: Path) -> Keyspace:
+    """Load an etcd-compatible key-value store from a snapshot file.
+
+    Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or was not
+    written by this library. Snapshots made by etcd itself are not supported.
+    """
+    size = path.stat().st_size - _CHECKSUM
+    keyspace = Keyspace()
+    with path.open("rb") as file:
+        try:
+            check_format(file.read(_PAGE))  # before the checksum, which another format may compute differently
+        except DecodeError as error:
+            raise DecodeError(f"cannot read {path}: {error}") from error
+        file.seek(0)
+        digest = sha256()
+
+        def pieces() -> Iterator[bytes]:
+            left = size
+            while left > 0 and (piece := file.read(min(left, _PIECE))):
+                left -= len(piece)
+                digest.update(piece)
+                yield piece
+
+        for _ in pieces():
+            pass
+        if size < 0 or size % _PAGE or file.read() != digest.digest():
+            raise DecodeError(f"{path} is truncated or corrupt: checksum mismatch")
+        file.seek(0)
+        for _ in keyspace.restore_pieces(pieces()):
+            pass
+    return keyspace
