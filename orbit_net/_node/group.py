@@ -16,10 +16,10 @@ import anyio
 
 from orbit_net._base.log.escape import printable
 from orbit_net._node.growth import Growth
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.node import RaftNode
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 

@@ -18,8 +18,8 @@ from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._node.actor_access import ActorAccess
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.node import RaftNode
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig
 

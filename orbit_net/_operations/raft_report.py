@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.node import RaftMemberReport, RaftReport

@@ -14,7 +14,7 @@ import anyio
 
 from orbit_net._operations.clock_check import VoterResponses, offset_from_majority
 from orbit_net._transports.common.directory.call_channels import CallChannels
-from orbit_net._transports.raft.system.clock import wall_time, wall_time_in
+from orbit_net._transports.group.clock import wall_time, wall_time_in
 from orbit_net.errors import OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub
 

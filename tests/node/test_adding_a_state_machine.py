@@ -15,7 +15,7 @@ async def upgrade(nodes, name):
 
 
 async def test_first_command_is_refused_until_no_running_member_lacks_a_state_machine(tmp_path, monkeypatch):
-    monkeypatch.setattr("orbit_net._transports.raft.system.machine_check._DOWN", 0)
+    monkeypatch.setattr("orbit_net._transports.group.machine_check._DOWN", 0)
     async with bank(tmp_path) as nodes:
         await upgrade(nodes, "c")
         raft = nodes.nodes["c"].raft

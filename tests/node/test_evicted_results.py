@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbit_net._transports.raft.system import receipts
+from orbit_net._transports.group import receipts
 from orbit_net.errors import RaftError, TransactionInDoubt
 from orbit_net.raft import UserCommand
 from support.replicated_nodes import ANN, bank

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import anyio
 import pytest
 
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
 from orbit_net.errors import (
     ConfigurationError,
     OutcomeUnknown,

@@ -7,7 +7,7 @@ from functools import partial
 import anyio
 import pytest
 
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.transactions.coordinating.coordinator import engine_of
 from orbit_net.errors import OutcomeUnknown, TransactionAborted, TransactionInDoubt
 from orbit_net.raft import KeyValueStore

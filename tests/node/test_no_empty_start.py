@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from orbit_net._node.growth import Growth
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
 from orbit_net.actors import Actor, ClusterClient, LinkSettings
 from orbit_net.errors import ConfigurationError, RpcError
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode

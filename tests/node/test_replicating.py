@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, StorageError, TransactionAborted
 from orbit_net.model import AddressableReference
 from orbit_net.raft import KeyValueStore

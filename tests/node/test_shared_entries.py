@@ -6,9 +6,9 @@ from functools import partial
 import anyio
 import pytest
 
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft import convert
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import NotLeader, OrbitError, ProposalDropped, TransactionAborted, TransactionRefused
 from orbit_net.model import AddressableReference
 from orbit_net.node import EmbeddedNode

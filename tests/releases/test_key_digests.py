@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.group.state import SystemState
 
 FIXTURE = Path(__file__).parent / "data" / "key-digests-1.txt"
 

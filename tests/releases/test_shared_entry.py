@@ -4,8 +4,8 @@ from pathlib import Path
 
 from orbit_net._transports.common.idempotency import IdempotencyKey
 from orbit_net._transports.common.replication import Evaluation, Outcome, Verdict
-from orbit_net._transports.raft.system.shared_entry import SharedEntry, outcomes_in
-from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.group.shared_entry import SharedEntry, outcomes_in
+from orbit_net._transports.group.state import SystemState
 
 FIXTURE = Path(__file__).parent / "data" / "shared-entry-2.json"
 

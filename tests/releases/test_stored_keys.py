@@ -6,7 +6,7 @@ the node ran a function with the key ``order`` and the request ``["charge", "ann
 
 import pytest
 
-from orbit_net._transports.raft.system import clock
+from orbit_net._transports.group import clock
 from orbit_net._transports.transactions.transaction_id import is_decided_by_group, is_marked, is_of_other_group
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import NodeId

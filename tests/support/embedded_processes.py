@@ -204,7 +204,7 @@ class Commands:
 
     async def die_at_commit(self, *, is_committed):
         """Kill the process just before or after the group's entry for its next transaction."""
-        from orbit_net._transports.raft.system_client import SystemClient
+        from orbit_net._transports.group.client import SystemClient
 
         submit = SystemClient.submit
 

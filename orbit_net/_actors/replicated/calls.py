@@ -32,10 +32,10 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.actor_class import ActorClass
     from orbit_net._actors.classes.header import Header
     from orbit_net._actors.replicated.holds import Holds
-    from orbit_net._actors.replicated.view import TableView
     from orbit_net._actors.replicated.voters import VoterCode
     from orbit_net._transports.common.replication import Outcome
-    from orbit_net._transports.raft.system_client import SystemClient
+    from orbit_net._transports.group.client import SystemClient
+    from orbit_net._transports.group.view import TableView
     from orbit_net.model import AddressableReference, Invocation, InvocationFailure
 
 _PAUSE: Final = 0.05

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.replicated.step import Engine
     from orbit_net._actors.replicated.store import TableStore
     from orbit_net._actors.replicated.voters import VoterCode
-    from orbit_net._transports.raft.system_client import SystemClient
+    from orbit_net._transports.group.client import SystemClient
     from orbit_net.model import AddressableReference
 
 _log: Final = logging.getLogger("orbit_net.messaging")

@@ -21,7 +21,7 @@ from orbit_net.errors import StorageError, TransactionAborted
 if TYPE_CHECKING:
     from orbit_net._actors.classes.repair import Repair
     from orbit_net._actors.replicated.store import TableStore
-    from orbit_net._actors.replicated.view import TableView
+    from orbit_net._transports.group.view import TableView
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
     from orbit_net.model import AddressableReference
 

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.replicated.firing import Firing
     from orbit_net._actors.replicated.store import TableStore
-    from orbit_net._actors.replicated.view import TableView
     from orbit_net._base.aio.tasks import TaskOwner
+    from orbit_net._transports.group.view import TableView
 
 _log: Final = logging.getLogger("orbit_net.messaging")
 

@@ -11,11 +11,11 @@ from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.store import REMINDERS, TIMEOUT, TableStore
-from orbit_net._actors.replicated.view import TableView
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import MAX_PAGE, KeyIterator, list_actors
 from orbit_net._actors.state.store import SCHEMAS
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
+from orbit_net._transports.group.view import TableView
 from orbit_net._transports.raft.key_value.view import Pace
 from orbit_net._transports.raft.key_value.watch import Watch
 from orbit_net.errors import ConfigurationError, Overloaded, StorageError
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from orbit_net._actors.client.states import Page, Row
     from orbit_net._actors.replicated.participants import ParticipantRows
     from orbit_net._actors.state.listing import Listed
+    from orbit_net._transports.group.client import SystemClient
     from orbit_net._transports.raft.node import RaftNode
-    from orbit_net._transports.raft.system_client import SystemClient
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
 
 _PAGE_ROWS: Final = 256

@@ -16,9 +16,9 @@ from orbit_net.errors import OutcomeUnknown, RaftError, StorageError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from orbit_net._actors.replicated.view import TableView
     from orbit_net._actors.state.store import Write
-    from orbit_net._transports.raft.system_client import SystemClient
+    from orbit_net._transports.group.client import SystemClient
+    from orbit_net._transports.group.view import TableView
 
 TIMEOUT: Final = 5.0
 """Seconds for one request to the group: more than an election."""

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from orbit_net._operations.backup.parts import decode_states
 from orbit_net._rpc.codec.steps import drain
-from orbit_net._transports.raft.system.section import read_section
+from orbit_net._transports.group.section import read_section
 from orbit_net._transports.transactions.replicated.rows import STATE, TYPE
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from orbit_net._transports.raft.system.state import SystemState
+    from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.transactions.core.records import Stored
     from orbit_net.proto.orbit.node import EmbeddedSection, SnapshotHead, StatePart
 

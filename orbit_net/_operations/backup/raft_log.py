@@ -8,8 +8,8 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.codec.steps import drain
-from orbit_net._transports.raft.system.section import read_section, section_of
-from orbit_net._transports.raft.system.tokens import bumped_token
+from orbit_net._transports.group.section import read_section, section_of
+from orbit_net._transports.group.tokens import bumped_token
 from orbit_net.raft import DurableStorage, HardState
 
 if TYPE_CHECKING:

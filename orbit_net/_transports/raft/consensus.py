@@ -14,12 +14,12 @@ from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._transports.common.feature_settings import RaftConfig
 from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.applying.waiters import Applied
 from orbit_net._transports.raft.commands import NodeJoin, NodeLeave, encode_command
 from orbit_net._transports.raft.members.changes import node_named
 from orbit_net._transports.raft.node import RaftNode
 from orbit_net._transports.raft.storage.contract import check_storage
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 

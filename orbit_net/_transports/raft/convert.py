@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._rpc.codec.generators.lists import new_messages
 from orbit_net._transports.common.model.frozen import LONG_LIST, builder, list_builder
 from orbit_net._transports.common.model.message import context_of
+from orbit_net._transports.group.entries import ENABLE, ENABLE_MARK
 from orbit_net._transports.raft.core.messages import (
     AppendEntriesRequest,
     AppendEntriesResponse,
@@ -31,7 +32,6 @@ from orbit_net._transports.raft.storage.encoding import (
     encode_entries,
     membership_field,
 )
-from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
 from orbit_net.errors import ConfigurationError, DecodeError, EncodeError
 from orbit_net.model import NodeId
 from orbit_net.proto.orbit.consensus import (

@@ -25,6 +25,11 @@ from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
+from orbit_net._transports.group.clock import KeyClock, wall_time
+from orbit_net._transports.group.evaluator import Evaluator
+from orbit_net._transports.group.machine_check import MachineCheck
+from orbit_net._transports.group.state import SystemState
+from orbit_net._transports.group.support import MemberSupport
 from orbit_net._transports.raft.applying.applier import restore_at_start
 from orbit_net._transports.raft.applying.outcome_exchange import check_not_skipped
 from orbit_net._transports.raft.applying.waiters import Applied, Conditions
@@ -63,11 +68,6 @@ from orbit_net._transports.raft.storage.contract import conflict_of, directory_o
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.gaps import check_no_gap
 from orbit_net._transports.raft.storage.memory import MemoryStorage
-from orbit_net._transports.raft.system.clock import KeyClock, wall_time
-from orbit_net._transports.raft.system.evaluator import Evaluator
-from orbit_net._transports.raft.system.machine_check import MachineCheck
-from orbit_net._transports.raft.system.state import SystemState
-from orbit_net._transports.raft.system.support import MemberSupport
 from orbit_net.errors import ConfigurationError, OutcomeUnknown, ProposalDropped, RaftError, StorageError
 from orbit_net.model import NodeId
 

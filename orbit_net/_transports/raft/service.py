@@ -16,6 +16,7 @@ from orbit_net._rpc.server.call import end_last
 from orbit_net._rpc.server.own_server import require_own_server
 from orbit_net._transports.common.auth.cluster_security import tls_of
 from orbit_net._transports.common.model.frozen import replacer
+from orbit_net._transports.group.support import own_report
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.convert import (
     append_from_proto,
@@ -35,7 +36,6 @@ from orbit_net._transports.raft.core.messages import (
     VoteResponse,
 )
 from orbit_net._transports.raft.sending.routing import ReplyQueue
-from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import ConfigurationError, DecodeError, OrbitError
 from orbit_net.proto.orbit.consensus.services import RaftConsensusBase
 from orbit_net.server import Server, ServerSettings, current_call

@@ -116,7 +116,7 @@ async def test_repetition_whose_result_cannot_be_sent_again_is_in_doubt(start):
 
 
 async def test_keys_hold_for_a_day_beside_large_results(start, monkeypatch):
-    monkeypatch.setattr("orbit_net._transports.raft.system.receipts.MAX_RESULTS", 100_000)
+    monkeypatch.setattr("orbit_net._transports.group.receipts.MAX_RESULTS", 100_000)
     cluster = await start(Wallet)
     assert await cluster.actor(Wallet, "ann", idempotency_key="order").pay(Payment(30)) == 70
     for hour in range(8):

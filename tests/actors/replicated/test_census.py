@@ -7,15 +7,15 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from orbit_net._actors.replicated import view as view_module
 from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.replicated.view import TableView
 from orbit_net._actors.state.failing import FailingReminder, failing_reminders
 from orbit_net._actors.state.listing import Listed
 from orbit_net._actors.state_service import _failing_page
 from orbit_net._base.aio.slices import Breaks
-from orbit_net._transports.raft.system.entries import LEADERS_ID, encode
-from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.group import view as view_module
+from orbit_net._transports.group.entries import LEADERS_ID, encode
+from orbit_net._transports.group.state import SystemState
+from orbit_net._transports.group.view import TableView
 
 
 def record(state="", failures=None):

@@ -7,8 +7,9 @@ from typing import Any
 import anyio
 import pytest
 
-from orbit_net._actors.replicated import states, view
+from orbit_net._actors.replicated import states
 from orbit_net._base.aio import slices
+from orbit_net._transports.group import view
 from orbit_net.actors import Actor, stored_as
 from orbit_net.errors import ConfigurationError, Overloaded
 from support.group_actors import Purse, Wallet, states_of

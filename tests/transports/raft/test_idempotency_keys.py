@@ -6,9 +6,9 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
+from orbit_net._transports.group.receipts import Receipts
+from orbit_net._transports.group.support import own_report
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.system.receipts import Receipts
-from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import ConfigurationError, NotLeader, ProposalDropped, RaftError
 from orbit_net.raft import KeyValueStore, NodeLeave, ReplicatedKeyValue, UserCommand
 from orbit_net.status import Status

@@ -31,7 +31,7 @@ class WallClock:
 @pytest.fixture
 def wall(monkeypatch):
     clock = WallClock()
-    monkeypatch.setattr("orbit_net._transports.raft.system.clock.time", clock)
+    monkeypatch.setattr("orbit_net._transports.group.clock.time", clock)
     return clock
 
 

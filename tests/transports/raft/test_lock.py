@@ -6,8 +6,8 @@ from random import Random
 import anyio
 import pytest
 
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.consensus import node_of
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, EncodeError, NotLeader, RaftError
 from orbit_net.raft import AppendEntriesRequest, AppendEntriesResponse, KeyValueStore, ReplicatedKeyValue
 from support.checkpoints import at_every_checkpoint

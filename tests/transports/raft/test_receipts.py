@@ -7,12 +7,12 @@ import pytest
 
 from orbit_net._transports.common.idempotency import DEFAULT_TTL, MIN_DEFAULT_TTL, IdempotencyKey
 from orbit_net._transports.common.replication import NOT_STORED, Evaluation, Verdict
-from orbit_net._transports.raft.system import receipts as module
-from orbit_net._transports.raft.system.entries import DIGESTS, encode, new_id
-from orbit_net._transports.raft.system.receipts import Receipts
-from orbit_net._transports.raft.system.section import read_section, section_of
-from orbit_net._transports.raft.system.shared_entry import SharedEntry
-from orbit_net._transports.raft.system.state import KeyedCommand, SystemState
+from orbit_net._transports.group import receipts as module
+from orbit_net._transports.group.entries import DIGESTS, encode, new_id
+from orbit_net._transports.group.receipts import Receipts
+from orbit_net._transports.group.section import read_section, section_of
+from orbit_net._transports.group.shared_entry import SharedEntry
+from orbit_net._transports.group.state import KeyedCommand, SystemState
 from support.seeding import SEED
 
 LARGE = '"' + "ж" * 499 + '"'

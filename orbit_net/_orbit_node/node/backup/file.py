@@ -24,8 +24,8 @@ from orbit_net._operations.backup.embedded import EmbeddedBackup, collect_embedd
 from orbit_net._operations.backup.parts import decode_states
 from orbit_net._orbit_node.homes.encoding import view_from_proto
 from orbit_net._rpc.codec.steps import drain
-from orbit_net._transports.raft.system.section import read_section
-from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.group.section import read_section
+from orbit_net._transports.group.state import SystemState
 from orbit_net.codec import Codec
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace, read_backup

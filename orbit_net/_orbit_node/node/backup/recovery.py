@@ -22,6 +22,10 @@ from orbit_net._orbit_node.node.store.record import record_identity
 from orbit_net._rpc.codec.steps import drain
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.folders import NODE, check_folder, names_in
+from orbit_net._transports.group.entries import LEADERS_ID, MARK, encode
+from orbit_net._transports.group.section import read_section, section_of
+from orbit_net._transports.group.state import SystemState
+from orbit_net._transports.group.tokens import bumped_token
 from orbit_net._transports.raft.applying.applier import restoring
 from orbit_net._transports.raft.applying.carried_log import CarriedLog
 from orbit_net._transports.raft.core.log import RaftLog
@@ -29,10 +33,6 @@ from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.restored_id import restored_id
 from orbit_net._transports.raft.snapshots.initial_state import read_initial_state
 from orbit_net._transports.raft.storage.contract import conflict_of
-from orbit_net._transports.raft.system.entries import LEADERS_ID, MARK, encode
-from orbit_net._transports.raft.system.section import read_section, section_of
-from orbit_net._transports.raft.system.state import SystemState
-from orbit_net._transports.raft.system.tokens import bumped_token
 from orbit_net._transports.transactions.core.records import Kept
 from orbit_net.errors import ConfigurationError, DecodeError, StorageError
 from orbit_net.keyspace import Keyspace

@@ -6,7 +6,7 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from orbit_net._rpc.codec.steps import drain
-from orbit_net._transports.raft.system.section import read_section, section_of
+from orbit_net._transports.group.section import read_section, section_of
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.mvccpb import KeyValue

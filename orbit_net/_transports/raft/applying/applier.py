@@ -33,26 +33,26 @@ from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.contracts import completed, not_run
 from orbit_net._base.log.rate_limit import OUTAGE, KeyedLogRateLimiter, LogRateLimiter
 from orbit_net._base.validation import shown
+from orbit_net._transports.group.entries import MARK
+from orbit_net._transports.group.section import read_section
+from orbit_net._transports.group.state import KeyedCommand
 from orbit_net._transports.raft.applying.carried_log import CarriedLog, replaying
 from orbit_net._transports.raft.applying.replay import Replay, changed_outcome
 from orbit_net._transports.raft.commands import UserCommand, decode_command
 from orbit_net._transports.raft.core.messages import Entry, Snapshot
 from orbit_net._transports.raft.core.outcomes import Verdict
 from orbit_net._transports.raft.state_machine import companion_of_apply, is_incremental
-from orbit_net._transports.raft.system.entries import MARK
-from orbit_net._transports.raft.system.section import read_section
-from orbit_net._transports.raft.system.state import KeyedCommand
 from orbit_net.errors import RaftError, StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
+    from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
     from orbit_net._transports.raft.applying.waiters import Waiters
     from orbit_net._transports.raft.core.log import RaftLog
     from orbit_net._transports.raft.core.messages import Ready
     from orbit_net._transports.raft.state_machine import AnyStateMachine, StateMachine
-    from orbit_net._transports.raft.system.state import SystemState
 
 
 _log = logging.getLogger("orbit_net.raft")

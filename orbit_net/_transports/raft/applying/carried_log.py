@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Final
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._transports.group.section import PieceReader
 from orbit_net._transports.raft.applying.replay import apply_entry
 from orbit_net._transports.raft.core.messages import Entry
-from orbit_net._transports.raft.system.section import PieceReader
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.raft.state_machine import AnyStateMachine
-    from orbit_net._transports.raft.system.state import SystemState
 
 _log: Final = logging.getLogger("orbit_net.raft")
 

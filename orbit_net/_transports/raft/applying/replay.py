@@ -10,19 +10,19 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.aio.user_errors import reraise_fatal
+from orbit_net._transports.group.entries import MARK
+from orbit_net._transports.group.receipts import repetition
+from orbit_net._transports.group.state import KeyedCommand
 from orbit_net._transports.raft.commands import decode_command
-from orbit_net._transports.raft.system.entries import MARK
-from orbit_net._transports.raft.system.receipts import repetition
-from orbit_net._transports.raft.system.state import KeyedCommand
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
 
+    from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.raft.core.messages import Entry
     from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
     from orbit_net._transports.raft.state_machine import AnyStateMachine
-    from orbit_net._transports.raft.system.state import SystemState
 
 
 def changed_outcome(index: int, error: BaseException) -> StateMachineFailed:

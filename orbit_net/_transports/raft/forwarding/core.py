@@ -39,11 +39,11 @@ from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_net._transports.group.entries import ENVELOPE, MARK, identity_of
 from orbit_net._transports.raft.applying.unknown_outcome import after_sending
 from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest
 from orbit_net._transports.raft.forwarding.shared_call import SharedCall, joined, unjoined
-from orbit_net._transports.raft.system.entries import ENVELOPE, MARK, identity_of
 from orbit_net.errors import NotLeader, OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ import anyio
 
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.observe.topics import observed
+from orbit_net._transports.group.entries import MARK
+from orbit_net._transports.group.evaluator import LeaderNotReady
 from orbit_net._transports.raft.forwarding.messages import ForwardResponse
-from orbit_net._transports.raft.system.entries import MARK
-from orbit_net._transports.raft.system.evaluator import LeaderNotReady
 from orbit_net.errors import NotLeader, ProposalDropped
 
 if TYPE_CHECKING:

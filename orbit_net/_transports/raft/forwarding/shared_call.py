@@ -5,9 +5,9 @@ from __future__ import annotations
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
+from orbit_net._transports.group.entries import may_share, request_of
+from orbit_net._transports.group.shared_entry import outcomes_in
 from orbit_net._transports.raft.applying.waiters import PendingRequest
-from orbit_net._transports.raft.system.entries import may_share, request_of
-from orbit_net._transports.raft.system.shared_entry import outcomes_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

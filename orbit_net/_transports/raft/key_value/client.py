@@ -11,6 +11,8 @@ from orbit_net._base.validation import Timeout, duration, invalid_argument
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.common.idempotency import NEEDS_KEY, key_for
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
+from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.entries import new_id
 from orbit_net._transports.raft.commands import UserCommand, encode_command
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.key_value.copy_on_write import peek
@@ -20,8 +22,6 @@ from orbit_net._transports.raft.key_value.store import KeyValueStore, NoInteger,
 from orbit_net._transports.raft.key_value.view import StoreView
 from orbit_net._transports.raft.key_value.watch import Watch
 from orbit_net._transports.raft.state_machine import NoStateMachine
-from orbit_net._transports.raft.system.entries import new_id
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, EncodeError
 
 if TYPE_CHECKING:

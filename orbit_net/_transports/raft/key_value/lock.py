@@ -32,9 +32,9 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.validation import invalid_argument
+from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.lock_queues import queue_of
 from orbit_net._transports.raft.key_value.watch import TRANSIENT, Watch, pause_or_raise
-from orbit_net._transports.raft.system.lock_queues import queue_of
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net.errors import ConfigurationError, OrbitError
 
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.transport.timers import Timers
+from orbit_net._transports.group.entries import MARK
 from orbit_net._transports.raft.applying.applier import Applier, MachineFailed
 from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
 from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
@@ -33,7 +34,6 @@ from orbit_net._transports.raft.state_machine import NoStateMachine
 from orbit_net._transports.raft.storage.contract import directory_of, persist
 from orbit_net._transports.raft.storage.encoding import readable
 from orbit_net._transports.raft.storage.writer import StorageWriter
-from orbit_net._transports.raft.system.entries import MARK
 from orbit_net.errors import (
     ConfigurationError,
     InternalError,
@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 
     from orbit_net._base.aio.tasks import Tasks
     from orbit_net._transports.common.feature_settings import RaftConfig
+    from orbit_net._transports.group.evaluator import Evaluator
+    from orbit_net._transports.group.machine_check import MachineCheck
     from orbit_net._transports.raft.core.log import EntryId
     from orbit_net._transports.raft.core.membership import Membership
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
@@ -56,8 +58,6 @@ if TYPE_CHECKING:
     from orbit_net._transports.raft.core.raft import RaftCore
     from orbit_net._transports.raft.state_machine import AnyStateMachine
     from orbit_net._transports.raft.storage.memory import Storage
-    from orbit_net._transports.raft.system.evaluator import Evaluator
-    from orbit_net._transports.raft.system.machine_check import MachineCheck
 
 
 _log = logging.getLogger("orbit_net.raft")

@@ -25,8 +25,8 @@ from orbit_net.errors import OutcomeUnknown
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.raft.core.messages import Context, Entry, Ready
-    from orbit_net._transports.raft.system.state import SystemState
 
 
 def emit_keys(node: str, system: SystemState, now: int) -> None:

@@ -16,6 +16,7 @@ from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import reraise_fatal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._rpc.transport.connection import Connection
+from orbit_net._transports.group.support import own_report
 from orbit_net._transports.raft.convert import (
     append_response_from_proto,
     append_to_proto,
@@ -33,7 +34,6 @@ from orbit_net._transports.raft.core.messages import (
 )
 from orbit_net._transports.raft.peer_auth import is_from_other_cluster
 from orbit_net._transports.raft.storage.encoding import snapshot_membership_field
-from orbit_net._transports.raft.system.support import own_report
 from orbit_net.errors import DecodeError, OrbitError, RpcError
 from orbit_net.proto.orbit.consensus import SnapshotChunkProto
 from orbit_net.proto.orbit.consensus.services import RaftConsensusStub

@@ -19,9 +19,9 @@ from anyio.lowlevel import checkpoint
 
 from orbit_net._base.aio.threads import run_to_completion
 from orbit_net._base.aio.user_errors import raised_by, reraise_fatal
+from orbit_net._transports.group.section import section_of
 from orbit_net._transports.raft.snapshots.spool import IN_MEMORY, Spool
 from orbit_net._transports.raft.state_machine import NoStateMachine, is_incremental
-from orbit_net._transports.raft.system.section import section_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

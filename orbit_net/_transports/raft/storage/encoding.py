@@ -10,10 +10,10 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.common.feature_settings import MAX_RAFT_MEMBERS
 from orbit_net._transports.common.model.frozen import builder
+from orbit_net._transports.group.entries import ENABLE, ENABLE_MARK
+from orbit_net._transports.group.section import has_section
 from orbit_net._transports.raft.core.membership import Membership, hinted, hints_of
 from orbit_net._transports.raft.core.messages import Entry
-from orbit_net._transports.raft.system.entries import ENABLE, ENABLE_MARK
-from orbit_net._transports.raft.system.section import has_section
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import NodeId
 

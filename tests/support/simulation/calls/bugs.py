@@ -4,8 +4,8 @@ from orbit_net._actors.replicated import executor
 from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.firing import Firing
 from orbit_net._actors.replicated.states import GroupStates
+from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.forwarding.core import ForwardingCore
-from orbit_net._transports.raft.system_client import SystemClient
 from support.mutation import Bug
 
 __all__ = ["BUGS"]

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from orbit_net._transports.common.repetition import FunctionRun
+from orbit_net._transports.group import evaluator
+from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.clock import KeyClock
+from orbit_net._transports.group.evaluator import Evaluator
+from orbit_net._transports.group.receipts import Receipts
+from orbit_net._transports.group.shared_entry import SharedEntry
+from orbit_net._transports.group.state import SystemState
 from orbit_net._transports.raft.applying.applier import Applier
 from orbit_net._transports.raft.core.log import RaftLog
 from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
 from orbit_net._transports.raft.forwarding.shared_call import SharedCall
 from orbit_net._transports.raft.snapshots import reader
-from orbit_net._transports.raft.system import evaluator
-from orbit_net._transports.raft.system.clock import KeyClock
-from orbit_net._transports.raft.system.evaluator import Evaluator
-from orbit_net._transports.raft.system.receipts import Receipts
-from orbit_net._transports.raft.system.shared_entry import SharedEntry
-from orbit_net._transports.raft.system.state import SystemState
-from orbit_net._transports.raft.system_client import SystemClient
 from orbit_net._transports.transactions.coordinating import committers, two_phases
 from orbit_net._transports.transactions.coordinating.engine import CoordinatorEngine
 from orbit_net._transports.transactions.core import behaviours, read

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from random import Random
 from unittest import mock
 
-from orbit_net._transports.raft.system.shared_entry import SharedEntry
-from orbit_net._transports.raft.system.state import SystemState
-from orbit_net._transports.raft.system_client import SystemClient
+from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.shared_entry import SharedEntry
+from orbit_net._transports.group.state import SystemState
 from orbit_net.errors import OrbitError
 from orbit_net.raft import HeartBeat
 from support.simulation.group import probes

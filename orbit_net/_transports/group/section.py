@@ -10,7 +10,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
-from orbit_net._transports.raft.system.state import SystemState
+from orbit_net._transports.group.state import SystemState
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:

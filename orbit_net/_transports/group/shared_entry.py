@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._base.strict_json import write_unicode_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import ENVELOPE, RECEIPTS, digests_line, encode
-from orbit_net._transports.raft.system.receipts import Receipt, repetition
+from orbit_net._transports.group.entries import ENVELOPE, RECEIPTS, digests_line, encode
+from orbit_net._transports.group.receipts import Receipt, repetition
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import ACTOR_KEYS, DEFAULT_TTL, MIN_DEFAULT_TTL, REUSED
 from orbit_net._transports.common.replication import NOT_STORED, Outcome, Verdict
-from orbit_net._transports.raft.system.entries import DIGESTS
+from orbit_net._transports.group.entries import DIGESTS
 
 MAX_RESULTS: Final = 268_435_456
 """The limit on the bytes of all large results: a quarter of the default limit of a snapshot."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._transports.raft.system.clock import wall_time
+from orbit_net._transports.group.clock import wall_time
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

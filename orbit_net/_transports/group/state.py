@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_unicode_json
 from orbit_net._transports.common.replication import Outcome, Verdict
-from orbit_net._transports.raft.system.entries import DIGESTS, RECEIPTS, decode, digests_in
-from orbit_net._transports.raft.system.receipts import Receipts, repetition
+from orbit_net._transports.group.entries import DIGESTS, RECEIPTS, decode, digests_in
+from orbit_net._transports.group.receipts import Receipts, repetition
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:

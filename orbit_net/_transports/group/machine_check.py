@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 import anyio
 
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._transports.group.entries import MARK, is_keyed_command
 from orbit_net._transports.raft.commands import UserCommand, decode_command
-from orbit_net._transports.raft.system.entries import MARK, is_keyed_command
 from orbit_net.errors import DecodeError, ProposalDropped
 
 if TYPE_CHECKING:

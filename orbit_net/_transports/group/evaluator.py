@@ -17,24 +17,24 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from orbit_net._base.strict_json import write_unicode_json
 from orbit_net._transports.common.idempotency import REUSED, IdempotencyKey
 from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.group.clock import LAG_ROW
+from orbit_net._transports.group.entries import ENABLE, LEADERS_ID, decode, digests_in, digests_line, encode
+from orbit_net._transports.group.lock_queues import joining, leaving
+from orbit_net._transports.group.receipts import Receipt, without_result
+from orbit_net._transports.group.shared_entry import SharedEntry, can_repeat
+from orbit_net._transports.group.tokens import TOKEN_ROW
 from orbit_net._transports.raft.core.messages import Role, not_leader
-from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, LEADERS_ID, decode, digests_in, digests_line, encode
-from orbit_net._transports.raft.system.lock_queues import joining, leaving
-from orbit_net._transports.raft.system.receipts import Receipt, without_result
-from orbit_net._transports.raft.system.shared_entry import SharedEntry, can_repeat
-from orbit_net._transports.raft.system.tokens import TOKEN_ROW
 from orbit_net.errors import ProposalDropped
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from orbit_net._transports.common.replication import Evaluation, Execute, Read
+    from orbit_net._transports.group.clock import KeyClock
+    from orbit_net._transports.group.state import SystemState
+    from orbit_net._transports.group.support import MemberSupport
     from orbit_net._transports.raft.core.messages import Context
     from orbit_net._transports.raft.core.raft import RaftCore
-    from orbit_net._transports.raft.system.clock import KeyClock
-    from orbit_net._transports.raft.system.state import SystemState
-    from orbit_net._transports.raft.system.support import MemberSupport
 
 _FULL: Final = (
     "the Raft group has {:,} idempotency keys, or 256 MB of their results, and accepts a new one only when one has "

@@ -9,11 +9,11 @@ import anyio
 
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.replication import NOT_STORED, Outcome, Verdict
+from orbit_net._transports.group.clock import LAG_ROW
+from orbit_net._transports.group.entries import ENABLE, ENVELOPE, encode, encode_part, new_id
+from orbit_net._transports.group.evaluator import LeaderNotReady, too_large
+from orbit_net._transports.group.state import MAX_RESULT
 from orbit_net._transports.raft.applying.waiters import Applied
-from orbit_net._transports.raft.system.clock import LAG_ROW
-from orbit_net._transports.raft.system.entries import ENABLE, ENVELOPE, encode, encode_part, new_id
-from orbit_net._transports.raft.system.evaluator import LeaderNotReady, too_large
-from orbit_net._transports.raft.system.state import MAX_RESULT
 from orbit_net.errors import OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:

@@ -9,13 +9,13 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._transports.raft.system.clock import CLOCK_KEY, wall_time, wall_time_in
+from orbit_net._transports.group.clock import CLOCK_KEY, wall_time, wall_time_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from orbit_net._transports.raft.system.clock import KeyClock
-    from orbit_net._transports.raft.system.machine_check import MachineCheck
+    from orbit_net._transports.group.clock import KeyClock
+    from orbit_net._transports.group.machine_check import MachineCheck
 
 _log: Final = logging.getLogger("orbit_net.raft")
 
