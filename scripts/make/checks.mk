@@ -17,10 +17,10 @@ isolated = LOGNAME=$$(id -un)-isolated sh scripts/loopback_only.sh $(1); status=
 # The tests that depend on the interpreter.
 UNIT := -m 'not once and not stress' --ignore-glob='tests/releases/test_*_upgrade.py' \
 	$(addprefix --ignore=tests/,compiler grpclib_api docs interop telemetry tools system/chaos system/conformance) \
-	$(addprefix --ignore=tests/,transports/auth actors/directory actors/keyspace actors/node)
+	$(addprefix --ignore=tests/,transports/auth orbit_node/etcd orbit_node/keyspace orbit_node/node)
 # The tests that PyPy's garbage collector, JIT, sockets or TLS can affect.
 UNIT_pypy := -m 'not stress and (jit or not once)' $(addprefix tests/transports/,streams model raft) \
-	$(addprefix tests/actors/,durable hosting routing) $(wildcard tests/actors/test_*.py) \
+	$(addprefix tests/orbit_node/,durable hosting routing) tests/actors/classes $(wildcard tests/orbit_node/test_*.py) \
 	$(addprefix tests/rpc/,client codec http2 server transport sync/test_interruptions.py)
 THREADS := $(addprefix tests/,system/test_threads.py system/test_host_loop.py rpc/server/test_serve_threads.py \
 	rpc/server/test_blocking_handlers.py rpc/sync/test_calls.py rpc/sync/test_loop_threads.py)
@@ -31,7 +31,7 @@ KILLS := tests/transports/raft tests/transports/transactions
 marked = $(sort $(shell grep -rl --include='test_*.py' 'mark\.$(1)' tests))
 FLOODS = $(filter-out $(addsuffix %,tests/interop/ $(COSTS) $(MUTANTS) $(KILLS)),$(call marked,stress))
 # The tests of threads, signals and cancellation, which a new Python or anyio breaks first.
-CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio actors/state/test_closing.py) \
+CONCURRENCY := $(THREADS) $(addprefix tests/,base/aio orbit_node/stores/test_closing.py) \
 	$(addprefix tests/rpc/server/test_,cancellation.py cancelled_work.py default_signals.py fork.py signals.py stop_signals.py) \
 	$(addprefix tests/rpc/sync/test_,exit.py fork_without_hooks.py interruptions.py) \
 	$(addprefix tests/rpc/client/test_,call_credentials.py cancellation.py)
@@ -85,7 +85,7 @@ slow: .venv/installed .venv-full/group-integrations node-tools tonic-peer ## run
 
 release-tier: .venv-full/group-integrations .tools/datadog/installed .tools/betterproto1/installed node-tools go-programs ## run the release tier, without interop, stress and timed tests
 	$(call pick,,TEST_ORBIT_NET_INVOCATIONS=100000) $(BIN)/pytest $(PARALLEL) --tier=release --ignore=tests/interop \
-		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop='^tests/(actors|node|transports)/')
+		-m 'not stress and not timed' --durations=20 $(call pick,--one-loop='^tests/(actors|node|orbit_node|transports)/')
 
 kills: .venv-full/installed ## run the stress tests of Raft and transactions: killed processes and reference cycles
 	$(BIN)/pytest $(PARALLEL) -n 2 -m stress $(KILLS) $(call pick,-k 'not trio')
@@ -134,7 +134,7 @@ python-%: .venv-full/installed dist/wheel ## test the wheel on 3.12 (with the ol
 	sh scripts/venv.sh $(BIN)/python dist/*.whl $* "$$python"; \
 	.venv-$*/bin/pytest $(PARALLEL) --assert=plain $(or $(TESTS),$(UNIT_$*),$(UNIT)) $(call pick,--tier=quick --all-folders $(SAMPLE_$*)); \
 	$(if $(SHORT)$(TESTS),,TEST_ORBIT_NET_ADAPTER_PYTHON=.venv-$*/bin/python $(BIN)/pytest -q $(ADAPTER); .venv-$*/bin/python scripts/demo.py; \
-		.venv-$*/bin/pytest -q tests/actors/node/test_failover.py -k raft)
+		.venv-$*/bin/pytest -q tests/orbit_node/node/test_failover.py -k raft)
 SAMPLE_3.12 := --sample=4
 SAMPLE_3.13 := --sample=4
 SAMPLE_3.14 := --sample=4

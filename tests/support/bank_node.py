@@ -1,4 +1,4 @@
-"""The application of ``tests/actors/node/test_processes.py``: ``orbit-net serve support.bank_node:new_node``."""
+"""The application of ``tests/orbit_node/node/test_processes.py``: ``orbit-net serve support.bank_node:new_node``."""
 
 from orbit_net.errors import TransactionRefused
 from orbit_net.model import AddressableReference, key_of

@@ -1,6 +1,6 @@
 """The sans-IO state of the fake etcd: keys with revisions, leases and watch history.
 
-Responses and error messages match etcd 3.4; ``tests/actors/directory/test_etcd_double.py`` compares the two. Features
+Responses and error messages match etcd 3.4; ``tests/orbit_node/etcd/test_etcd_double.py`` compares the two. Features
 that the directory does not use are omitted: users, sorting and limits.
 """
 

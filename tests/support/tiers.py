@@ -83,10 +83,10 @@ NETWORK_LAYER = (
 TRANSPORTS = (
     *NETWORK_LAYER,
     "transports/streams/",
-    "actors/routing/test_departures.py",
-    "actors/test_fuzz.py",
+    "orbit_node/routing/test_departures.py",
+    "orbit_node/test_fuzz.py",
     "node/",
-    "actors/node/test_silence.py",
+    "orbit_node/node/test_silence.py",
     "transports/orbit_rs/",
     "transports/postgres/",
     "transports/raft/",

@@ -43,7 +43,7 @@ The interval and the timeout are both set to 10 s. The peer is a node, which may
 The connections
 ---------------
 
-tests/actors/node/test_silence.py keeps this list complete.
+tests/orbit_node/node/test_silence.py keeps this list complete.
 
 Below, "etcd" means any server of etcd's API, including a node's key space. An ``OrbitNode`` configures all of its
 connections from ``[transport]``. Other components take the settings that are named here.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.directory import test_etcd
+from orbit_node.etcd import test_etcd
 from support.keyspace_members import members
 
 pytestmark = pytest.mark.anyio

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 import anyio
 import pytest
 
+from orbit_net._actors.classes.records import receipts
 from orbit_net._actors.state.store import CommitUnknown
-from orbit_net._orbit_node.durable.turns import overflow, receipts
+from orbit_net._orbit_node.durable.turns import overflow
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed, OrbitError, SaveFailed
 from support.wallets import ScriptedStore

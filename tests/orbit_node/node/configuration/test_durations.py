@@ -58,7 +58,7 @@ def settings_classes():
     """Yield every dataclass of the package that a user fills with settings."""
     seen = set()
     for module in pkgutil.walk_packages(orbit_net.__path__, "orbit_net."):
-        # The keys of a node are checked by their own table (tests/actors/node/configuration/test_config_keys.py).
+        # The keys of a node are checked by their own table (tests/orbit_node/node/configuration/test_config_keys.py).
         others = any(name in module.name for name in (".compiler", ".node", ".postgres", ".telemetry"))
         if others or ".proto" in module.name or module.name.endswith("__main__"):
             continue
