@@ -21,7 +21,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import anyio
 import pytest
 
-from orbit_net._orbit_node.node.backup.file import read_any_backup
+from orbit_net._orbit_node.node.backup.content import read_any_backup
 from orbit_net._orbit_node.node.backup.recovery import restore
 from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed, SaveInDoubt

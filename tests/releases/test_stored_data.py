@@ -12,9 +12,10 @@ from dataclasses import astuple
 import anyio
 import pytest
 
+from orbit_net._operations.backup.file import BackupWriter, _parts
 from orbit_net._orbit_node.homes.store import RecordStore
 from orbit_net._orbit_node.keyspace.backup import with_checksum
-from orbit_net._orbit_node.node.backup.file import BackupWriter, _parts, read_any_backup
+from orbit_net._orbit_node.node.backup.content import read_any_backup
 from orbit_net._orbit_node.node.backup.recovery import restore
 from orbit_net._transports.common.wal import RecordLog
 from orbit_net._transports.raft.sending.grpc_transport import address_tables

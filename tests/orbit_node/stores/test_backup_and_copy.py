@@ -9,7 +9,7 @@ import pytest
 from orbit_net._actors.classes.records import receipts
 from orbit_net._actors.state.store import Due, Write
 from orbit_net._operations import service as operator_service
-from orbit_net._orbit_node.node.backup.file import read_any_backup
+from orbit_net._orbit_node.node.backup.content import read_any_backup
 from orbit_net._orbit_node.node.store.record import recorded_identity
 from orbit_net._orbit_node.stores.copying import copy
 from orbit_net._orbit_node.stores.identity import Identity, read_identity, update_identity

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from orbit_net._actors.state.store import Record
-    from orbit_net._orbit_node.node.backup.file import Backup
+    from orbit_net._orbit_node.node.backup.content import Backup
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net._orbit_node.stores.etcd import StateKeys
 

@@ -44,7 +44,7 @@ from orbit_net.transactions import DiskVoteLog
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from orbit_net._orbit_node.node.backup.file import Backup, Section
+    from orbit_net._orbit_node.node.backup.content import Backup, Section
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net.model import AddressableReference
     from orbit_net.raft import RaftCommand, Recovered

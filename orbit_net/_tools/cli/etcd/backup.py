@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import anyio
 import typer
 
+from orbit_net._operations.backup.file import BackupWriter
 from orbit_net._orbit_node.homes.core import names
-from orbit_net._orbit_node.node.backup.file import BackupWriter
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Progress, as_line, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.embedded_backup import embedded_requests

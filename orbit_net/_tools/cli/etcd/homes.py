@@ -22,7 +22,7 @@ from orbit_net.transactions import Stored
 
 if TYPE_CHECKING:
     from orbit_net._orbit_node.homes.core import View
-    from orbit_net._orbit_node.node.backup.file import Backup
+    from orbit_net._orbit_node.node.backup.content import Backup
     from orbit_net._tools.cli.connection import ConnectionOptions
     from orbit_net.client import Channel
     from orbit_net.proto.orbit.node import GetHomesResponse

@@ -12,7 +12,7 @@ from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded
 from orbit_net._operations.backup.embedded import EmbeddedBackup
-from orbit_net._orbit_node.node.backup.file import Backup
+from orbit_net._orbit_node.node.backup.content import Backup
 from orbit_net._orbit_node.node.backup.recovery import BUMP
 from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
 from orbit_net._orbit_node.node.backup.revisions import with_bumped_revision
