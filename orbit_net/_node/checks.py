@@ -63,5 +63,4 @@ class EmbeddedChecks:
         """Count the actors in the node's replica, unless that may be incomplete."""
         if self._actors is None or self._states is None or not self._is_ready():
             return None
-        census = await self._states.view.census()
-        return census.counts(self._actors.classes)
+        return await self._states.census.counts(self._actors.classes)

@@ -23,16 +23,18 @@ import orbit_net
 from orbit_net.actors import Actor
 from orbit_net.errors import ConfigurationError, InvocationFailed
 
-# The private packages have these names today, and up to 0.12.0.
+# The private packages have these names today, up to 0.12.0, in 0.14.0, and in 0.13.0.
 _ROOT = "orbit_net._actors" if find_spec("orbit_net._actors") else "orbit_net._cluster"
-if _ROOT.endswith("_cluster"):
-    _HARNESS, _MEMORY = "actors.durable.harness", "state.memory"
+if find_spec("orbit_net._orbit_node"):
+    _HARNESS, _MEMORY = "orbit_net._orbit_node.durable.harness", "orbit_net._orbit_node.stores.memory"
+elif _ROOT.endswith("_cluster"):
+    _HARNESS, _MEMORY = f"{_ROOT}.actors.durable.harness", f"{_ROOT}.state.memory"
 elif find_spec(f"{_ROOT}.sharded"):
-    _HARNESS, _MEMORY = "sharded.durable.harness", "sharded.stores.memory"
+    _HARNESS, _MEMORY = f"{_ROOT}.sharded.durable.harness", f"{_ROOT}.sharded.stores.memory"
 else:
-    _HARNESS, _MEMORY = "durable.harness", "state.memory"
-ActorCluster = import_module(f"{_ROOT}.{_HARNESS}").ActorCluster
-MemoryStore = import_module(f"{_ROOT}.{_MEMORY}").MemoryStore
+    _HARNESS, _MEMORY = f"{_ROOT}.durable.harness", f"{_ROOT}.state.memory"
+ActorCluster = import_module(_HARNESS).ActorCluster
+MemoryStore = import_module(_MEMORY).MemoryStore
 Record = import_module(f"{_ROOT}.state.store").Record
 
 TYPES = {"int": int, "float": float, "Decimal": Decimal, "str": str}

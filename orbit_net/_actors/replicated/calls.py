@@ -112,7 +112,7 @@ class Calls:
         self._lines: dict[AddressableReference | str, Line] = {}
         """By reference, the calls of a held actor. By its row, the other calls that need it."""
         self._large_results = LargeResults()
-        view.node.system.after_large_entry = self._large_results.note
+        view.node.system.large_entry_listeners.append(self._large_results.note)
 
     async def run(self, call: Call) -> str | InvocationFailure:
         """Return a call's result as JSON, or its failure.

@@ -1,4 +1,4 @@
-"""Counts the stored actors of a Raft group, their bytes and their failing reminders, by type. No I/O.
+"""Counts the stored actors of a Raft group, their bytes and their failing reminders, by type.
 
 The counts are sums. So the rows of one instant can be added in slices, while each later entry adds its difference.
 """
@@ -7,16 +7,22 @@ from __future__ import annotations
 
 from collections import defaultdict
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.failing import failing_reminders
 from orbit_net._actors.state.store import is_actor
+from orbit_net._base.aio.slices import Breaks
 from orbit_net._operations.checks import StoredCounts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
+
+    from orbit_net._transports.group.state import SystemState
+
+_STEP: Final = 250
+"""Rows that are counted in one piece."""
 
 
 @dataclass(slots=True)
@@ -27,6 +33,32 @@ class _Sums:
 
 
 class Census:
+    """Counts the actors in one member's replica. It does nothing before its first use."""
+
+    def __init__(self, system: SystemState) -> None:
+        self._system = system
+        self._tally: _Tally | None = None
+        system.write_listeners.append(self._note)
+
+    def _note(self, writes: Mapping[str, str | None] | None) -> None:
+        if writes is None:  # a snapshot replaces the table
+            self._tally = None
+        elif self._tally is not None:
+            self._tally.apply(writes, self._system.table)
+
+    async def counts(self, types: Iterable[str]) -> StoredCounts:
+        """Return the figures of ``types``, and of any other type that has actors. The first use reads all rows."""
+        breaks = Breaks()
+        while True:
+            if self._tally is None:
+                self._tally = _Tally(self._system.table)
+            if not self._tally.count_more(_STEP):
+                return self._tally.counts(types)
+            if breaks.is_due():
+                await breaks.take()
+
+
+class _Tally:
     """The counts of ``table``, which are complete once :meth:`count_more` has returned False."""
 
     def __init__(self, table: dict[str, str]) -> None:

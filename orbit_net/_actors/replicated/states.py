@@ -9,6 +9,7 @@ import anyio
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.states import StateIterator
+from orbit_net._actors.replicated.census import Census
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.store import REMINDERS, TIMEOUT, TableStore
 from orbit_net._actors.state.ids import id_of
@@ -137,6 +138,7 @@ class GroupStates:
         self.group = group
         self.view = TableView(node)
         self.store = TableStore(group, self.view)
+        self.census = Census(node.system)
         self._replicated = replicated
         self._scans: WeakSet[Scan] = WeakSet()
 

@@ -5,8 +5,8 @@ response. This module avoids most of that work. With 64 actors on etcd, it cuts 
 by 17 %.
 
 For a request, this module writes the bytes directly. They equal the bytes of the general codec
-(``tests/orbit_node/stores/test_etcd_wire.py`` compares the two). The exception is an empty key: this module writes it as a
-field of length 0, which the general codec omits.
+(``tests/orbit_node/stores/test_etcd_wire.py`` compares the two). The exception is an empty key: this module writes
+it as a field of length 0, which the general codec omits.
 
 For a response, this module decodes each distinct result only once, because most operations in a batch have identical
 results.

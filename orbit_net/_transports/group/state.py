@@ -39,17 +39,17 @@ class SystemState:
         self.max_keys = max_keys
         self._stamped = stamped
         self.is_enabled = False
-        self.before_writes: Callable[[Mapping[str, str | None] | None], None] | None = None
-        """Gets the writes of each entry before they are applied, and None before a snapshot replaces the table."""
-        self.after_large_entry: Callable[[Any, Mapping[str, str | None]], None] | None = None
-        """Gets the result and the writes of each entry of over :data:`_LARGE` bytes."""
+        self.write_listeners: list[Callable[[Mapping[str, str | None] | None], None]] = []
+        """Get the writes of each entry before they are applied, and None before a snapshot replaces the table."""
+        self.large_entry_listeners: list[Callable[[Any, Mapping[str, str | None]], None]] = []
+        """Get the result and the writes of each entry of over :data:`_LARGE` bytes."""
         self.table: dict[str, str] = {}
         self.receipts = Receipts()
 
     def replace_with(self, other: SystemState) -> None:
         """Take over the state of a snapshot."""
-        if self.before_writes is not None:
-            self.before_writes(None)
+        for listener in self.write_listeners:
+            listener(None)
         self.is_enabled, self.table, self.receipts = other.is_enabled, other.table, other.receipts
 
     def apply(self, index: int, entry: bytes) -> Outcome | KeyedCommand | None:
@@ -59,9 +59,10 @@ class SystemState:
             self.is_enabled = True
             match kind:
                 case "writes":
-                    if len(entry) > _LARGE and self.after_large_entry is not None:
+                    if len(entry) > _LARGE:
                         _, result, writes, *_ = fields
-                        self.after_large_entry(result, writes)
+                        for listener in self.large_entry_listeners:
+                            listener(result, writes)
                     return self._write(index, entry, *fields)
                 case "command":
                     return self._admit(*fields)
@@ -89,8 +90,8 @@ class SystemState:
         receipts: list[Any] | None = None,
     ) -> Outcome:
         table = self.table
-        if self.before_writes is not None:
-            self.before_writes(writes)
+        for listener in self.write_listeners:
+            listener(writes)
         for row, text in writes.items():
             if text is None:
                 table.pop(row, None)

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._actors.replicated.census import Census
 from orbit_net._base.aio.slices import Breaks, for_each
 from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.subscribers import Subscribers
@@ -58,11 +57,10 @@ class TableView:
         self.node = node
         self.copy: Callable[[Any], Any] = lambda text: text
         self._indexes: dict[str, _Index] = {}
-        self._census: Census | None = None
         self._subscribers: Subscribers | None = None
         self._instants: list[tuple[Mapping[str, str], str, dict[str, str | None]]] = []
         """For each range that is being read: its table and prefix, and the texts that later entries have replaced."""
-        node.system.before_writes = self._note
+        node.system.write_listeners.append(self._note)
 
     @property
     def table(self) -> Mapping[str, str]:
@@ -72,7 +70,6 @@ class TableView:
     def _note(self, writes: Mapping[str, str | None] | None) -> None:
         if writes is None:
             self._indexes = {}
-            self._census = None
             if self._subscribers is not None:
                 self._subscribers.invalidate()
             return
@@ -80,8 +77,6 @@ class TableView:
         for row, text in writes.items():
             if (text is None) is (row in table) and (index := self._indexes.get(_family(row))) is not None:
                 index.set(row, is_stored=text is not None)
-        if self._census is not None:
-            self._census.apply(writes, table)
         for its_table, prefix, replaced in self._instants:
             for row in writes:
                 if its_table is table and row.startswith(prefix):
@@ -102,17 +97,6 @@ class TableView:
             for row in rows:
                 if row.startswith(family):
                     index.set(row, is_stored=row in self.table)
-            if breaks.is_due():
-                await breaks.take()
-
-    async def census(self) -> Census:
-        """Return the counts of the stored actors. The first use reads all rows, and later entries update the counts."""
-        breaks = Breaks()
-        while True:
-            if self._census is None:
-                self._census = Census(self.node.system.table)
-            if not self._census.count_more(_STEP):
-                return self._census
             if breaks.is_due():
                 await breaks.take()
 

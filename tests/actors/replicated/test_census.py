@@ -2,20 +2,18 @@
 
 import json
 from random import Random
-from types import SimpleNamespace
 
 import anyio
 import pytest
 
+from orbit_net._actors.replicated.census import Census
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.failing import FailingReminder, failing_reminders
 from orbit_net._actors.state.listing import Listed
 from orbit_net._actors.state_service import _failing_page
 from orbit_net._base.aio.slices import Breaks
-from orbit_net._transports.group import view as view_module
 from orbit_net._transports.group.entries import LEADERS_ID, encode
 from orbit_net._transports.group.state import SystemState
-from orbit_net._transports.group.view import TableView
 
 
 def record(state="", failures=None):
@@ -51,10 +49,10 @@ def test_page_of_failing_reminders_ends_before_it_exceeds_a_message():
 @pytest.mark.usefixtures("virtual_time")
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_census_is_exact_although_entries_are_applied_while_it_counts(has_snapshot, monkeypatch):
-    monkeypatch.setattr(view_module, "_STEP", 5)
+    monkeypatch.setattr("orbit_net._actors.replicated.census._STEP", 5)
     monkeypatch.setattr(Breaks, "is_due", lambda self: True)
     random, system, applied = Random(1), SystemState(), []
-    view = TableView(SimpleNamespace(system=system))
+    census = Census(system)
 
     def write():
         row = random.choice([f"{RECORD}W%C3%A4llet/{random.randrange(60)}", f"{RECORD}#schema/Wallet", "other/1/row"])
@@ -74,12 +72,12 @@ async def test_census_is_exact_although_entries_are_applied_while_it_counts(has_
         write()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(keep_writing)
-        await view.census()
+        await census.counts([])
         assert len(applied) > 5
         await anyio.sleep(0.02)
         tasks.cancel_scope.cancel()
     texts = [text for row, text in system.table.items() if "llet/" in row and "#" not in row]
-    counts = (await view.census()).counts(["Empty"])
+    counts = await census.counts(["Empty"])
     assert counts.actors == {"Empty": 0, "Wället": len(texts)}
     assert counts.sizes["Wället"] == sum(len(text.encode()) for text in texts)
     assert counts.failing_reminders["Wället"] == sum('"failures":2' in text or '"failures":3' in text for text in texts)
