@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from orbit_net._actors.replicated.classes import classes_of
 from orbit_net._actors.replicated.engine import GroupActors, Timing
@@ -19,12 +19,11 @@ if TYPE_CHECKING:
     from orbit_net._base.validation import Timeout
     from orbit_net._node.folder import DataFolder
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.replication import Evaluation, Read
     from orbit_net.security import ClusterSecurity
 
 
 class NodeActors:
-    """The checked ``actors`` of a node. Its member needs ``worker`` and ``execute`` before the engine exists."""
+    """The checked ``actors`` of a node. Its member needs ``worker`` before the engine exists."""
 
     engine: GroupActors
 
@@ -33,10 +32,6 @@ class NodeActors:
         self.worker = Worker(tasks)
         self._timing = Timing(duration("reminder_timeout", reminder_timeout))
         self._tasks = tasks
-
-    def execute(self, request: Any, read: Read) -> Evaluation:
-        """Evaluate a call or a reminder."""
-        return self.engine.executor.execute(request, read)
 
     def record_in(self, folder: DataFolder) -> None:
         """Record the classes in the node's folder. Blocks."""

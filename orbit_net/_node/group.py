@@ -14,12 +14,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
+from orbit_net._actors.replicated.protocol import ROUTES_WITHOUT_CLASSES
 from orbit_net._base.log.escape import printable
 from orbit_net._node.growth import Growth
 from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.swap import SWAP_ROUTES
 from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.node import RaftNode
+from orbit_net._transports.transactions.replicated.execution import routes_without_participants
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
 
     from orbit_net._node.settings import PartSettings
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.replication import EvaluationTask, Execute
+    from orbit_net._transports.common.replication import EvaluationTask
     from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net.raft import IncrementalStateMachine, StateMachine
     from orbit_net.security import ClusterSecurity
@@ -52,7 +55,6 @@ class GroupMember(MemberDuties):
         state_machine: StateMachine | IncrementalStateMachine | None,
         security: ClusterSecurity | None,
         client: ClaimClient,
-        execute: Execute,
         evaluation_task: EvaluationTask | None,
         settings: PartSettings,
     ) -> None:
@@ -69,9 +71,12 @@ class GroupMember(MemberDuties):
             handlers=(),
             random=Random(),
             security=security,
-            execute=execute,
             evaluation_task=evaluation_task,
         )
+        # A leader also gets the requests of parts that only its peers run. Its own parts replace these routes.
+        self.node.requests.add(SWAP_ROUTES)
+        self.node.requests.add(ROUTES_WITHOUT_CLASSES)
+        self.node.requests.add(routes_without_participants(str(topology.own)))
         self.raft: RaftConsensus = ConsensusView(self.node)
         super().__init__(self.raft)
         self.service = RaftService(self.raft)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -11,7 +10,6 @@ import anyio
 
 from orbit_net._actors.replicated.classes import classes_of
 from orbit_net._actors.replicated.engine import GroupActors, Timing
-from orbit_net._actors.replicated.requests import evaluate
 from orbit_net._actors.replicated.states import GroupStates
 from orbit_net._actors.replicated.worker import Worker
 from orbit_net._base.aio.lifecycle import close_in_turn
@@ -19,6 +17,7 @@ from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
 from orbit_net._node.actor_access import ActorAccess
 from orbit_net._transports.group.client import SystemClient
+from orbit_net._transports.group.swap import SWAP_ROUTES
 from orbit_net._transports.raft.node import RaftNode
 from orbit_net.model import NodeId
 from orbit_net.raft import GrpcRaftTransport, MemoryStorage, RaftConfig
@@ -70,9 +69,9 @@ class ActorGroup(ActorAccess):
             handlers=(),
             random=Random(0),
             security=None,
-            execute=partial(evaluate, lambda request, read: self._actors.executor.execute(request, read)),
             evaluation_task=worker,
         )
+        self._node.requests.add(SWAP_ROUTES)
         self._states = GroupStates(self._node, SystemClient(self._node), checked, lambda: None)
         self._actors = GroupActors(checked, self._states, worker, self._tasks, self._node.running, self._timing)
 

@@ -280,7 +280,7 @@ class EmbeddedNode(ActorAccess):
     def _add_transactions(
         self, storage: DataFolder | str, security: ClusterSecurity | None, replaces: str | None
     ) -> None:
-        from orbit_net._node.replication import Replication, replicated_actors  # noqa: PLC0415 - only if used
+        from orbit_net._node.replication import Replication, replicated_actors, routes_of  # noqa: PLC0415 - only if used
         from orbit_net._node.transactions import assemble_transactions  # noqa: PLC0415 - only if used
 
         topology = self._topology
@@ -296,6 +296,8 @@ class EmbeddedNode(ActorAccess):
             replaces=replaces,
             replicated=None if group is None else replicated_actors(topology, self._participants, group),
         )
+        if self._group is not None:
+            self._group.node.requests.add(routes_of(topology, self._participants))
         if group is not None:
             self._replication = Replication(topology, self._transactions, self._agreement.service.record, self._client)
 
@@ -303,18 +305,15 @@ class EmbeddedNode(ActorAccess):
         self, machine: StateMachine | IncrementalStateMachine | None, security: ClusterSecurity | None
     ) -> GroupMember:
         from orbit_net._node.group import GroupMember  # noqa: PLC0415 - only if used
-        from orbit_net._node.requests import Requests  # noqa: PLC0415 - only if used
 
         assert self._folder is not None
-        calls, worker = (None, None) if self._actors is None else (self._actors.execute, self._actors.worker)
-        requests = Requests(self._topology, self._participants, calls)
+        worker = None if self._actors is None else self._actors.worker
         return GroupMember(
             self._topology,
             self._folder.raft,
             machine,
             security,
             self._client,
-            requests.execute,
             worker,
             self._settings,
         )

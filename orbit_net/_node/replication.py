@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.common.replication import Execute, Group
+    from orbit_net._transports.common.replication import Group, Routes
     from orbit_net._transports.transactions.behaviour import Behaviour
     from orbit_net._transports.transactions.claims.client import ClaimClient
     from orbit_net._transports.transactions.claims.record import ClaimRecord
@@ -41,9 +41,9 @@ def behaviours_of(topology: Topology, participants: Mapping[str, Behaviour | Pos
     return Behaviours(by_type, log_failure, node=str(topology.own))
 
 
-def executor_of(topology: Topology, participants: Mapping[str, Behaviour | PostgresParticipant]) -> Execute:
-    """Return the function by which the node evaluates requests while it is the leader."""
-    return Executor(str(topology.own), behaviours_of(topology, participants)).execute
+def routes_of(topology: Topology, participants: Mapping[str, Behaviour | PostgresParticipant]) -> Routes:
+    """Return the routes by which the node evaluates requests while it is the leader."""
+    return Executor(str(topology.own), behaviours_of(topology, participants)).routes()
 
 
 def replicated_actors(

@@ -5,17 +5,25 @@ from __future__ import annotations
 from contextlib import contextmanager, nullcontext
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from orbit_net._actors.classes.header import LANES
-from orbit_net._actors.replicated.executor import NOT_KEPT, key_field
 from orbit_net._actors.replicated.holds import Line
 from orbit_net._actors.replicated.keys import CallKeys
 from orbit_net._actors.replicated.large_results import LargeResults
+from orbit_net._actors.replicated.protocol import (
+    NOT_KEPT,
+    CallRequest,
+    Failed,
+    Held,
+    Lack,
+    Lane,
+    decode_outcome,
+    key_field,
+)
 from orbit_net._actors.replicated.rows import LANE, RECORD
-from orbit_net._actors.replicated.step import Lack
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.aio.backend import current_backend
@@ -57,16 +65,15 @@ _BLOCKING: Final = (
 )
 
 
-def _lane_row(header: Header, reference: AddressableReference) -> str:
+def _lane_of(header: Header, reference: AddressableReference) -> Lane | None:
+    """Return the lane of a call that a proxy retries."""
+    if not header.slot:
+        return None
     if header.derived:  # all nested calls of a turn on an OrbitNode have the sequence number of that turn's own call
-        return f"{LANE}{header.slot} {id_of(reference)}"
-    return f"{LANE}{header.caller}/{header.sequence % LANES}"
-
-
-class _Held(NamedTuple):
-    """The leader has turned a call away, because a reminder holds the actor in this row."""
-
-    row: str
+        row = f"{LANE}{header.slot} {id_of(reference)}"
+    else:
+        row = f"{LANE}{header.caller}/{header.sequence % LANES}"
+    return Lane(row, header.sequence, header.repeated, header.derived)
 
 
 class Call:
@@ -127,12 +134,12 @@ class Calls:
         if member and self._lines and reference in self._lines:
             return await self._run_after_holds(call, number, member, None)
         result = await self._submit(call, member)
-        if isinstance(result, _Held):
+        if isinstance(result, Held):
             return await self._run_after_holds(call, number, member, result)
         return result
 
     async def _run_after_holds(
-        self, call: Call, number: int, member: str, held: _Held | None
+        self, call: Call, number: int, member: str, held: Held | None
     ) -> str | InvocationFailure:
         """Run a call that was turned away, or else one that follows such calls of its actor."""
         reference = call.invocation.reference
@@ -148,7 +155,7 @@ class Calls:
                     result = await self._wait_in(line, number, call, member, row)
                 if result is None:
                     result = await self._submit(call, member)
-                if not isinstance(result, _Held):
+                if not isinstance(result, Held):
                     return result
                 held = result
 
@@ -165,7 +172,7 @@ class Calls:
 
     async def _wait_in(
         self, line: Line, number: int, call: Call, member: str, row: str
-    ) -> str | InvocationFailure | _Held | None:
+    ) -> str | InvocationFailure | Held | None:
         """Wait until ``row`` is released. Return None if an earlier call has found that, or else this one's outcome."""
         text = self._view.table.get(row)
         # The calls that were turned away together with this one must enter the line first.
@@ -185,23 +192,33 @@ class Calls:
             has_changed = self._view.table.get(row) != text
             text = self._view.table.get(row)
             result = await self._submit(call, member, row)
-            if not (isinstance(result, _Held) and result.row == row):
+            if not (isinstance(result, Held) and result.row == row):
                 line.is_blocked = False
                 return result
             pause = _PAUSE if has_changed else _POLL
 
-    async def _submit(self, call: Call, member: str, resumes: str | bool = False) -> str | InvocationFailure | _Held:
-        invocation, header, now = call.invocation, call.header, current_backend().clock
+    async def _submit(self, call: Call, member: str, resumes: str | bool = False) -> str | InvocationFailure | Held:
+        """Submit a call until a leader runs it or turns it away."""
+        invocation = call.invocation
+        header = call.header
         reference = invocation.reference
         field = key_field(reference)
         if len(reference.addressable_type) + len(str(field)) > _SHORT_ID and len(id_of(reference)) > MAX_ID:
             return refusal(f"the actor's type and key exceed {MAX_ID:,} characters, with their escapes")
-        lane = (_lane_row(header, reference), header.sequence, header.repeated, header.derived) if header.slot else None
-        what = reference.addressable_type, field, invocation.method, invocation.arguments, header.tags
-        request: tuple[Any, ...] = "call", *what, lane, member, resumes  # the fields of a CallRequest
-        if call.waiter and not header.key:
-            request = *request, True
+        request = CallRequest(
+            "call",
+            reference.addressable_type,
+            field,
+            invocation.method,
+            invocation.arguments,
+            header.tags,
+            _lane_of(header, reference),
+            member,
+            resumes,
+            bool(call.waiter) and not header.key,
+        ).encoded()
         key = self._keys.key_of(invocation, header) if header.key else None
+        now = current_backend().clock
         send_by = min(call.deadline, now() + call.patience)
         deadline = min(call.deadline, send_by + call.patience)
         while True:
@@ -225,22 +242,20 @@ class Calls:
                 raise call.not_run(obstacle)
             await anyio.sleep(_PAUSE)
 
-    def _result_of(self, outcome: Outcome) -> str | InvocationFailure | _Held | None:
+    def _result_of(self, committed: Outcome) -> str | InvocationFailure | Held | None:
         """Return None if another leader may run the call."""
-        verdict, result, _ = outcome
-        if verdict is Verdict.KEY_REUSED:
+        if committed.verdict is Verdict.KEY_REUSED:
             return refusal(_REUSED, SETTLED)
-        if verdict not in _EVALUATED:
-            return refusal(f"nothing was saved: {result}", SAVE_FAILED)
-        if isinstance(result, str):
-            return result
-        if result is None:  # that leader is starting
-            return None
-        if result[0] == "failed" and result[1] == NOT_KEPT:
-            return self._large_results.find(result[3]) or refusal(NOT_KEPT, SAVE_IN_DOUBT)
-        if result[0] == "failed":
-            return refusal(*result[1:])
-        if result[0] == "held":
-            return _Held(result[1])
-        reason = self._voters.why_nowhere(Lack(*result[1:]))
-        return None if reason is None else refusal(reason)
+        if committed.verdict not in _EVALUATED:
+            return refusal(f"nothing was saved: {committed.result}", SAVE_FAILED)
+        outcome = decode_outcome(committed.result)
+        match outcome:
+            case str() | Held():
+                return outcome
+            case Failed() if outcome.description == NOT_KEPT:
+                return self._large_results.find(outcome.classes) or refusal(NOT_KEPT, SAVE_IN_DOUBT)
+            case Failed():
+                return refusal(outcome.description, outcome.platform, outcome.classes)
+            case Lack() if reason := self._voters.why_nowhere(outcome):
+                return refusal(reason)
+        return None

@@ -22,9 +22,10 @@ from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.executor import CallExecutor
 from orbit_net._actors.replicated.firing import Firing
 from orbit_net._actors.replicated.holds import Holds
+from orbit_net._actors.replicated.protocol import LaneRow
 from orbit_net._actors.replicated.reference import GroupRef, OwnSender
 from orbit_net._actors.replicated.reminders import Reminders
-from orbit_net._actors.replicated.rows import LANE, version_of
+from orbit_net._actors.replicated.rows import LANE
 from orbit_net._actors.replicated.store import ACCEPT_OPTION, ReplicaStore
 from orbit_net._actors.replicated.voters import VoterCode
 from orbit_net._base.aio.slices import for_each
@@ -32,6 +33,7 @@ from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.model.key import key_of
+from orbit_net._transports.group.swap import version_of
 from orbit_net._transports.raft.key_value.sorted_keys import end_of
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net.errors import ConfigurationError, RaftError, StorageError
@@ -106,7 +108,8 @@ class GroupActors:
         self._timing = timing
         self.voters = VoterCode(node, classes, tasks)
         self.calls = Calls(states.view, group, classes, self.voters, self.holds)
-        self.executor = CallExecutor(self, worker, group.key_time, node.config.election_timeout[0])
+        self._executor = CallExecutor(self, worker, group.key_time, node.config.election_timeout[0])
+        node.requests.add(self._executor.routes())
         self._sender = OwnSender(self.calls, check_open, self)
         self._dropped = DroppedFields()
         self.is_admitted = False
@@ -142,7 +145,7 @@ class GroupActors:
     async def admit(self) -> None:
         """Wait until the group has recorded the classes, and start running them. Raises :class:`ConfigurationError`."""
         await self._record_classes()
-        self.executor.start()
+        self._executor.start()
         self.is_admitted = True
         self._tasks.start_soon(self._lead)
         self._tasks.start_soon(self._keep_house)
@@ -229,7 +232,7 @@ class GroupActors:
         table, before, old = self._group.table, self._group.key_time() - DEFAULT_TTL, []
 
         def note(row: str) -> None:
-            if (text := table.get(row)) is not None and read_own_json(text)[1] < before:
+            if (text := table.get(row)) is not None and LaneRow(*read_own_json(text)).key_time < before:
                 old.append((row, version_of(text)))
 
         await for_each(await self._view.keys(LANE), note)

@@ -22,15 +22,16 @@ from orbit_net._actors.actor_stats import emit_reminder
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.records.schedule import with_corrected_reminders
 from orbit_net._actors.replicated.due import first_due
-from orbit_net._actors.replicated.executor import RemindRequest, is_transactional
-from orbit_net._actors.replicated.rows import RECORD, version_of
-from orbit_net._actors.replicated.step import Lack
+from orbit_net._actors.replicated.executor import is_transactional
+from orbit_net._actors.replicated.protocol import Fired, Lack, RemindRequest, decode_outcome
+from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.store import TIMEOUT
 from orbit_net._actors.replicated.waiting_step import WaitingStep
 from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._actors.state.store import CommitFailed, Conflict
 from orbit_net._base.lru import BoundedDict
 from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.group.swap import version_of
 from orbit_net._transports.streams.failure import refusal
 from orbit_net.errors import InvocationFailed
 from orbit_net.model import InvocationFailure
@@ -160,18 +161,22 @@ class Firing:
         started = self._now()
         request = RemindRequest("remind", id_of(stored.reference), name)
         async with self._requests:
-            verdict, result, _ = await self._group.submit(request, None, TIMEOUT, resends=0)
-        if verdict is Verdict.SUCCEEDED:
-            if result is not None:
-                self._report(stored.reference, started, *result[1:])
+            committed = await self._group.submit(request, None, TIMEOUT, resends=0)
+        if committed.verdict not in (Verdict.SUCCEEDED, Verdict.FAILED):  # the entry was too large
+            return await self._record_failure(stored, f"nothing was saved: {committed.result}")
+        outcome = decode_outcome(committed.result)
+        if isinstance(outcome, Fired):
+            self._report(stored.reference, started, outcome)
+        if committed.verdict is Verdict.SUCCEEDED:
             return 0.0
-        if verdict is not Verdict.FAILED:
-            return await self._record_failure(stored, f"nothing was saved: {result}")
-        if result is None or result[0] != "lacks":
+        if not isinstance(outcome, Lack):  # it needs a held actor, or this leader is starting
             return _REST
-        if (reason := self._voters.why_nowhere(Lack(*result[1:]), is_reminder=True)) is not None:
+        reason = self._voters.why_nowhere(outcome, is_reminder=True)
+        if reason is not None:
             return await self._record_failure(stored, reason)
-        return _REST if stored.due is None else await self._wait_for_code(stored, stored.due)
+        if stored.due is None:
+            return _REST
+        return await self._wait_for_code(stored, stored.due)
 
     async def _record_failure(self, before: _Stored, reason: str) -> float:
         """Postpone the reminder that was due ``before`` an attempt whose entry could not store its failure."""
@@ -182,7 +187,7 @@ class Firing:
         if (due.name, due.reminder) != (before.due.name, before.due.reminder):
             return _REST
         await self._replace(stored, due.failed(refusal(reason), due.now))
-        self._report(stored.reference, before.due.now, due.name, due.reminder.method, due.reminder.due, reason)
+        self._report(stored.reference, before.due.now, _fired(due, reason))
         return 0.0
 
     # --- in a task -------------------------------------------------------------------------------
@@ -219,7 +224,7 @@ class Firing:
             self._suspended.pop((reference, due.name), None)
         reason = await self._save(begun, due, step, failure)
         outlook = _SUSPENDED if step.would_repeat else _RETRYING
-        self._report(reference, due.now, due.name, due.reminder.method, due.reminder.due, reason, outlook)
+        self._report(reference, due.now, _fired(due, reason), outlook)
         return None
 
     async def _save(
@@ -252,19 +257,14 @@ class Firing:
         async with self._requests:
             await self._store.swap({stored.row: version_of(stored.text)}, writes)
 
-    def _report(
-        self,
-        reference: AddressableReference,
-        started: int,
-        name: str,
-        method: str,
-        due: int,
-        failure: str | None,
-        outlook: str = _RETRYING,
-    ) -> None:
-        late, seconds = max(started - due, 0) / 1_000, max(self._now() - started, 0) / 1_000
-        emit_reminder(reference, name, method, late, seconds, failed=failure is not None)
-        if failure is not None:
-            _log.warning(
-                "reminder %r of %s failed, %s: %s", name, reference, outlook, failure, extra={"actor": str(reference)}
-            )
+    def _report(self, reference: AddressableReference, started: int, fired: Fired, outlook: str = _RETRYING) -> None:
+        late = max(started - fired.due, 0) / 1_000
+        seconds = max(self._now() - started, 0) / 1_000
+        emit_reminder(reference, fired.name, fired.method, late, seconds, failed=fired.failure is not None)
+        if fired.failure is not None:
+            text = "reminder %r of %s failed, %s: %s"
+            _log.warning(text, fired.name, reference, outlook, fired.failure, extra={"actor": str(reference)})
+
+
+def _fired(due: DueReminder, failure: str | None) -> Fired:
+    return Fired(due.name, due.reminder.method, due.reminder.due, failure)

@@ -9,7 +9,7 @@ from orbit_net._actors.classes.header import NO_HEADER, Header
 from orbit_net._actors.client.reference import arguments_text
 from orbit_net._actors.client.typed_ref import TypedRef
 from orbit_net._actors.replicated.calls import Call
-from orbit_net._actors.replicated.executor import WOULD_REPEAT
+from orbit_net._actors.replicated.protocol import WOULD_REPEAT
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.turn import GroupTurn
 from orbit_net._actors.replicated.waiting_step import WaitingStep

@@ -10,10 +10,11 @@ import anyio
 import anyio.lowlevel
 
 from orbit_net._actors.classes.records.reminders import CLOCK_STEP
-from orbit_net._actors.replicated.rows import CLOCK, DUE, due_row, version_of
+from orbit_net._actors.replicated.rows import CLOCK, DUE, due_row
 from orbit_net._actors.state.store import Due
 from orbit_net._base.aio.tasks import Signal
 from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
+from orbit_net._transports.group.swap import version_of
 from orbit_net.errors import OrbitError
 
 if TYPE_CHECKING:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import Final
 
 RECORD: Final = "actor/1/"
 """With an ID of the state stores: that record as they have it, without receipts. A deleted actor has no row."""
 LANE: Final = "actor-lane/1/"
-"""With a caller's lane: the sequence number, the key time and the outcome of its last stored call."""
+"""With a caller's lane: the fields of a ``LaneRow``."""
 CODE: Final = "actor-code/1/"
 """With a voter: for each class that it has last started with, the fields of a ``Code``."""
 DUE: Final = "actor-due/1/"
@@ -28,8 +27,3 @@ def read_due_row(row: str) -> tuple[int, str]:
     """Invert :func:`due_row`."""
     due, _, actor = row.removeprefix(DUE).partition("/")
     return int(due), actor
-
-
-def version_of(text: str | None) -> int:
-    """Return a digest of a row that fits a JSON number, or 0 for no row."""
-    return 0 if text is None else int.from_bytes(blake2b(text.encode(), digest_size=6).digest()) + 1

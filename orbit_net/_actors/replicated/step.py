@@ -17,6 +17,7 @@ from orbit_net._actors.classes.results import result_text
 from orbit_net._actors.classes.turn import Turn, tagged
 from orbit_net._actors.replicated.documents import NewerSchema
 from orbit_net._actors.replicated.driving import in_context
+from orbit_net._actors.replicated.protocol import Lack
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.turn import GroupTurn
 from orbit_net._actors.state.ids import former_id, id_of, stored_under_former_id
@@ -70,14 +71,6 @@ class Engine(Protocol):
         """Return a proxy of an actor."""
 
 
-class Lack(NamedTuple):
-    """The code that a call needs, and that the leader does not have. The class needs at least ``version``."""
-
-    actor_type: str
-    method: str
-    version: int = 0
-
-
 class _Instance:
     """The owner of one turn's instance."""
 
@@ -103,42 +96,53 @@ class _Change(NamedTuple):
 class Step:
     """Runs turns on top of the rows that ``read`` returns. None of them may wait.
 
-    Attributes:
-        clock: Returns the time of its turns.
+    Args:
+        engine: The classes.
+        read: Returns the rows.
+        clock: Returns the time of its turns, if not the engine's.
         logs_errors: Whether it logs a method's unexpected exception.
+
+    Attributes:
         changes: The number of turns that have changed a document.
         lack: Set if the outcome means nothing, because this leader cannot run the call.
         held: The row of a held actor that it has reached. The outcome then means nothing either.
     """
 
     __slots__ = (
+        "_clock",
         "_documents",
         "_engine",
         "_failure",
         "_is_transaction",
+        "_logs_errors",
         "_read",
         "_turns",
         "changes",
-        "clock",
         "held",
         "lack",
-        "logs_errors",
     )
 
     may_wait: ClassVar[bool] = False
 
-    def __init__(self, engine: Engine, read: Read) -> None:
+    def __init__(
+        self, engine: Engine, read: Read, *, clock: Callable[[], float] | None = None, logs_errors: bool = True
+    ) -> None:
         self._engine = engine
         self._read = read
         self._turns: list[GroupTurn] = []
         self._is_transaction = False
         self._failure = ""
         self._documents: dict[str, _Change] = {}
-        self.clock = engine.clock
-        self.logs_errors = True
+        self._clock = clock or engine.clock
+        self._logs_errors = logs_errors
         self.changes = 0
         self.lack: Lack | None = None
         self.held: str | None = None
+
+    @property
+    def is_void(self) -> bool:
+        """Whether its result means nothing, and it must be discarded."""
+        return self.lack is not None or self.held is not None
 
     def is_of(self, engine: object) -> bool:
         """Return whether it runs in this engine, and not in that of another node in the process."""
@@ -202,7 +206,7 @@ class Step:
         before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
         if isinstance(before, InvocationFailure):
             return before
-        turn = GroupTurn(_Instance(self._engine, self.clock, actor_class, reference), before, self)
+        turn = GroupTurn(_Instance(self._engine, self._clock, actor_class, reference), before, self)
         turn.is_reentrant = is_reentrant
         arguments = partial(_arguments, actor_class, invocation, tags)
         result, after = await self._turn(turn, actor_class, name, arguments, _WITH_TAGS if tags else NO_HEADER)
@@ -216,7 +220,7 @@ class Step:
         self, actor_class: ActorClass, reference: AddressableReference, stored: Document, due: DueReminder
     ) -> InvocationFailure | None:
         """Run a reminder of the ``stored`` document. Its removal, or its next time, is saved with its changes."""
-        turn = GroupTurn(_Instance(self._engine, self.clock, actor_class, reference), due.fired(), self)
+        turn = GroupTurn(_Instance(self._engine, self._clock, actor_class, reference), due.fired(), self)
         turn.reminder = due.name, due.reminder
         arguments = partial(_reminder_arguments, due.reminder)
         result, after = await self._turn(turn, actor_class, due.reminder.method, arguments, NO_HEADER)
@@ -287,7 +291,7 @@ class Step:
                 raise
             if turn.broken_rule:
                 return refusal(turn.broken_rule), document
-            if self.logs_errors and not (is_declared(error) or turn.over or self.lack or self.held):
+            if self._logs_errors and not (is_declared(error) or turn.over or self.is_void):
                 cause = error.raised if isinstance(error, Mismatch) else None
                 _log.error("actor method %s.%s failed", reference, name, exc_info=cause or error)
             if has_returned and isinstance(error, Mismatch):

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 import anyio.lowlevel
 
-from orbit_net._actors.replicated.rows import DUE, RECORD, due_row, read_due_row, version_of
+from orbit_net._actors.replicated.rows import DUE, RECORD, due_row, read_due_row
 from orbit_net._actors.state.listing import is_tombstone
 from orbit_net._actors.state.store import CommitFailed, CommitUnknown, Conflict, Due, Record, is_actor
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.replication import Verdict
+from orbit_net._transports.group.swap import SwapRequest, version_of
 from orbit_net.errors import OutcomeUnknown, RaftError, StorageError
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ class TableStore:
         try:
             if not self._group.is_usable:
                 await self._group.wait_usable(TIMEOUT)
-            outcome = await self._group.submit(("swap", versions, writes), None, TIMEOUT)
+            outcome = await self._group.submit(SwapRequest("swap", versions, writes), None, TIMEOUT)
         except OutcomeUnknown as error:
             raise CommitUnknown(f"the Raft group has not reported the outcome: {error}") from error
         except RaftError as error:

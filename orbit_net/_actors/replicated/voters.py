@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from orbit_net._actors.classes.actor_class import ActorClass
-    from orbit_net._actors.replicated.step import Lack
+    from orbit_net._actors.replicated.protocol import Lack
     from orbit_net._actors.replicated.store import TableStore
     from orbit_net._base.aio.tasks import TaskOwner
     from orbit_net._transports.raft.node import RaftNode

@@ -33,8 +33,20 @@ class Evaluation(NamedTuple):
     writes: Mapping[str, str | None] = {}
 
 
-Execute: TypeAlias = "Callable[[Any, Read], Evaluation]"
-"""Evaluates the JSON value of a request. It runs on the leader, and must not wait."""
+class Route(NamedTuple):
+    """How the leader evaluates one kind of request.
+
+    Args:
+        request: The named tuple that takes the items of the request's JSON array, the first of which is the kind.
+        evaluate: Gets that tuple and the table. It must not wait.
+    """
+
+    request: Callable[..., Any]
+    evaluate: Callable[[Any, Read], Evaluation]
+
+
+Routes: TypeAlias = "Mapping[str, Route]"
+"""By the kind of request."""
 
 
 class EvaluationTask(Protocol):

@@ -29,8 +29,8 @@ from orbit_net.errors import ProposalDropped
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from orbit_net._transports.common.replication import Evaluation, Execute, Read
     from orbit_net._transports.group.clock import KeyClock
+    from orbit_net._transports.group.dispatch import Dispatcher
     from orbit_net._transports.group.state import SystemState
     from orbit_net._transports.group.support import MemberSupport
     from orbit_net._transports.raft.core.messages import Context
@@ -60,14 +60,14 @@ class _Plan(NamedTuple):
 class Evaluator:
     """Appends the entries of system requests to the log of a leader whose replica is ``state``.
 
-    ``execute`` evaluates the requests for the table.
+    ``requests`` evaluates those for the table.
     """
 
-    def __init__(self, state: SystemState, clock: KeyClock, support: MemberSupport, execute: Execute | None) -> None:
+    def __init__(self, state: SystemState, clock: KeyClock, support: MemberSupport, requests: Dispatcher) -> None:
         self.state = state
         self._clock = clock
         self._support = support
-        self._execute = execute
+        self._requests = requests
         self._term = 0
         self._appended: deque[tuple[int, _Plan]] = deque()
         self._rows: dict[str, tuple[int, str | None]] = {}
@@ -218,12 +218,7 @@ class Evaluator:
             answer := self._answer_for_key("request", key, shared.now, shared.receipts, shared.limit)
         ):
             return shared.answer(*answer)
-        return shared.add(self._evaluate(value, shared.read), key)
-
-    def _evaluate(self, value: Any, read: Read) -> Evaluation:
-        if self._execute is None:
-            raise ValueError("it is not an EmbeddedNode")
-        return self._execute(value, read)
+        return shared.add(self._requests.evaluate(value, shared.read), key)
 
     def _plan_command(self, identity: str, key: IdempotencyKey, command: str, index: int, now: int) -> _Plan:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
@@ -240,7 +235,7 @@ class Evaluator:
         return _plan_own(identity, token, {TOKEN_ROW: str(token), **queue})
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
-        evaluation = self._evaluate(value, self._read)
+        evaluation = self._requests.evaluate(value, self._read)
         if key is None or not evaluation.is_success:
             return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
         line = digests_line(key)

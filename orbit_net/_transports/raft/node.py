@@ -26,6 +26,7 @@ from orbit_net._rpc.call_variables import outside_call
 from orbit_net._rpc.transport.fair_queue import current_fair_queue
 from orbit_net._transports.common.wal.stuck_writes import run_watched
 from orbit_net._transports.group.clock import KeyClock, wall_time
+from orbit_net._transports.group.dispatch import Dispatcher
 from orbit_net._transports.group.evaluator import Evaluator
 from orbit_net._transports.group.machine_check import MachineCheck
 from orbit_net._transports.group.state import SystemState
@@ -78,7 +79,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
-    from orbit_net._transports.common.replication import EvaluationTask, Execute, Outcome
+    from orbit_net._transports.common.replication import EvaluationTask, Outcome
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
@@ -215,7 +216,8 @@ class RaftNode:
         leader_listeners: Called when the leader may have changed. They must not block or raise.
         turn_listeners: Called after each turn of the driver and when it stops, under the same rules. Keyed by owner.
         replies: Routes responses to the incoming calls that carried the requests.
-        system: The group's own state. On the leader, ``evaluator`` turns requests into entries, with ``execute``.
+        system: The group's own state. On the leader, ``evaluator`` turns requests into entries.
+        requests: The routes by which it evaluates those for the table.
         support: Which members can apply those entries.
         changes: Runs the program's changes of the members and the leader. By default that is this node.
     """
@@ -231,7 +233,6 @@ class RaftNode:
         handlers: Iterable[RaftEventHandler],
         random: Random,
         security: ClusterSecurity | None,
-        execute: Execute | None = None,
         evaluation_task: EvaluationTask | None = None,
     ) -> None:
         if state_machine is not None and storage is None:
@@ -249,7 +250,8 @@ class RaftNode:
         self.system = SystemState(config.max_idempotency_keys, self._on_receipt)
         machines = MachineCheck(str(node_id), has_machine=state_machine is not None)
         self.support = MemberSupport(str(node_id), self.key_clock, machines)
-        self.evaluator = Evaluator(self.system, self.key_clock, self.support, execute)
+        self.requests = Dispatcher()
+        self.evaluator = Evaluator(self.system, self.key_clock, self.support, self.requests)
         self.replies = ReplyRouter()
         self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))
         self.recognition = PeerAuthenticator(node_id, security)

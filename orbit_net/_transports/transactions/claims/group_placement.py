@@ -27,6 +27,7 @@ from orbit_net._base.strict_json import write_json
 from orbit_net._transports.common.wal.folders import HOSTS
 from orbit_net._transports.transactions.core.records import REMOVED, Stored
 from orbit_net._transports.transactions.placement.retired import remedy_for_unlisted
+from orbit_net._transports.transactions.replicated.requests import MoveRequest, OpenRequest
 from orbit_net._transports.transactions.replicated.rows import moved_row, type_row
 from orbit_net._transports.transactions.replicated.unlisted import UnlistedTypes
 from orbit_net._transports.transactions.storage.disk import local_directory
@@ -213,7 +214,7 @@ class GroupPlacement:
             if obstacle is not None:
                 self._actors.closed[actor_type] = printable(obstacle)
             elif not self._is_open(actor_type):
-                await self._group.submit(("open", actor_type), None, _TIMEOUT)
+                await self._group.submit(OpenRequest("open", actor_type), None, _TIMEOUT)
 
     async def _unlisted_obstacle(self, actor_type: str) -> str | None:
         """Return why a type that all voters replicate may be a renamed one."""
@@ -268,8 +269,8 @@ class GroupPlacement:
     async def _move(self, actor_type: str) -> None:
         if not self._has_moved(actor_type, self._own) and not self._is_open(actor_type):
             for states in self._batches(actor_type):
-                await self._group.submit(("move", actor_type, states, None), None, _TIMEOUT)
-            await self._group.submit(("move", actor_type, {}, self._own), None, _TIMEOUT)
+                await self._group.submit(MoveRequest("move", actor_type, states, None), None, _TIMEOUT)
+            await self._group.submit(MoveRequest("move", actor_type, {}, self._own), None, _TIMEOUT)
 
     def _batches(self, actor_type: str) -> Iterator[dict[str, str]]:
         states: dict[str, str] = {}

@@ -22,6 +22,8 @@ from orbit_net._transports.transactions.core.transaction import Phase, Proposal
 from orbit_net._transports.transactions.phase_stats import emit_each, emit_phase
 from orbit_net._transports.transactions.replicated.requests import (
     Decision,
+    FinishRequest,
+    ResolveRequest,
     commit_request,
     error_of,
     in_doubt,
@@ -167,7 +169,7 @@ class GroupDecisions:
         await self._group.wait_usable(_QUERY_TIMEOUT)
         if COMMIT + identity.id in self._group.table:
             return True
-        request = "resolve", identity.id, str(identity.coordinator)
+        request = ResolveRequest("resolve", identity.id, str(identity.coordinator))
         return bool((await self._group.submit(request, None, _QUERY_TIMEOUT)).result)
 
     async def state_for_participant(self, identity: TransactionId) -> TransactionState | None:
@@ -256,7 +258,7 @@ class GroupDecisions:
         while core.finished:
             uuids, core.finished = core.finished[:_MAX_FINISHED], core.finished[_MAX_FINISHED:]
             try:
-                await self._group.submit(("finish", uuids), None, _QUERY_TIMEOUT)
+                await self._group.submit(FinishRequest("finish", uuids), None, _QUERY_TIMEOUT)
             except BaseException:
                 core.finished += uuids
                 raise

@@ -11,20 +11,31 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from orbit_net._base.strict_json import read_own_json, write_json
-from orbit_net._transports.common.replication import Evaluation
+from orbit_net._transports.common.replication import Evaluation, Route
+from orbit_net._transports.transactions.core.behaviours import Behaviours
 from orbit_net._transports.transactions.core.messages import new_operation
 from orbit_net._transports.transactions.core.read import READ, asks_for_state, initial_state_in
 from orbit_net._transports.transactions.core.records import REMOVED
 from orbit_net._transports.transactions.core.refusals import OwnRefusal
 from orbit_net._transports.transactions.core.texts import sendable
-from orbit_net._transports.transactions.replicated.requests import Decision, Failure
+from orbit_net._transports.transactions.replicated.requests import (
+    CommitRequest,
+    Decision,
+    Failure,
+    FinishRequest,
+    LookUpRequest,
+    MoveRequest,
+    OpenRequest,
+    ResolveRequest,
+)
 from orbit_net._transports.transactions.replicated.rows import COMMIT, epoch_row, moved_row, state_row, type_row
 from orbit_net._transports.transactions.transaction_id import reference_of
 from orbit_net.errors import TransactionRefused
 
 if TYPE_CHECKING:
-    from orbit_net._transports.common.replication import Read
-    from orbit_net._transports.transactions.core.behaviours import Behaviours
+    from collections.abc import Iterable, Sequence
+
+    from orbit_net._transports.common.replication import Read, Routes
     from orbit_net._transports.transactions.core.messages import TransactionOperation
 
 _ByActor: TypeAlias = "dict[tuple[str, str], list[TransactionOperation]]"
@@ -40,31 +51,24 @@ class Executor:
         self._name = name
         self._behaviours = behaviours
 
-    def execute(self, request: list[Any], read: Read) -> Evaluation:
-        """Return the result and the writes of a request. Raises :class:`ValueError` for an unknown one."""
-        match request:
-            case ["commit", operations, decision, value, states]:
-                return self._commit(read, operations, decision and Decision(*decision), value, states)
-            case ["resolve", uuid, coordinator]:
-                return _resolve(read, uuid, coordinator)
-            case ["finish", uuids]:
-                return Evaluation(True, None, {COMMIT + uuid: None for uuid in uuids})
-            case ["move", actor_type, states, last_of]:
-                return _move(read, actor_type, states, last_of)
-            case ["open", actor_type]:
-                return Evaluation(True, None, {type_row(actor_type): "open"})
-            case ["look up"]:
-                return Evaluation(False)
-        raise ValueError("it is of an unknown kind")
+    def routes(self) -> Routes:
+        """Return the requests that it evaluates."""
+        return {
+            "commit": Route(CommitRequest, self._commit),
+            "resolve": Route(ResolveRequest, _resolve),
+            "finish": Route(FinishRequest, _finish),
+            "move": Route(MoveRequest, _move),
+            "open": Route(OpenRequest, _open),
+            "look up": Route(LookUpRequest, _look_up),
+        }
 
-    def _commit(
-        self, read: Read, operations: list[list[Any]], decision: Decision | None, value: Any, states: list[Any]
-    ) -> Evaluation:
+    def _commit(self, request: CommitRequest, read: Read) -> Evaluation:
+        decision = None if request.decision is None else Decision(*request.decision)
         writes: dict[str, str | None] = {}
         if decision is not None and read(epoch_row(decision.coordinator)) != decision.epoch:
             return Evaluation(False, _FENCED)
         found: list[Any] = []
-        reads, changes = _by_actor(operations)
+        reads, changes = _by_actor(request.operations)
         # Stale reads come first: a refusal of operations that rest on one must not be final.
         for name, own in (*reads.items(), *changes.items()):
             actor, row = own[0].target_actor, state_row(*name)
@@ -86,11 +90,18 @@ class Executor:
                 found.append((*name, text))
         if decision is not None:
             writes[COMMIT + decision.uuid] = f"{decision.record}\n{write_json(found)}" if found else decision.record
-        states = states + found
-        return Evaluation(True, (value, states) if states or value is not None else None, writes)
+        states = [*request.states, *found]
+        if not states and request.value is None:
+            return Evaluation(True, None, writes)
+        return Evaluation(True, (request.value, states), writes)
 
 
-def _by_actor(operations: list[list[Any]]) -> tuple[_ByActor, _ByActor]:
+def routes_without_participants(name: str) -> Routes:
+    """Return those of a node that replicates no type. It still decides the transactions of hosted ones."""
+    return Executor(name, Behaviours({}, lambda actor, error: None)).routes()
+
+
+def _by_actor(operations: Iterable[Sequence[Any]]) -> tuple[_ByActor, _ByActor]:
     """Return the reads of each actor, and its other operations."""
     reads: _ByActor = {}
     changes: _ByActor = {}
@@ -101,19 +112,30 @@ def _by_actor(operations: list[list[Any]]) -> tuple[_ByActor, _ByActor]:
     return reads, changes
 
 
-def _resolve(read: Read, uuid: str, coordinator: str) -> Evaluation:
-    """Return whether a transaction has committed. If not, it never will."""
-    if read(COMMIT + uuid) is not None:
+def _resolve(request: ResolveRequest, read: Read) -> Evaluation:
+    if read(COMMIT + request.uuid) is not None:
         return Evaluation(True, True)
-    row = epoch_row(coordinator)
+    row = epoch_row(request.coordinator)
     return Evaluation(True, False, {row: str(int(read(row) or 0) + 1)})
 
 
-def _move(read: Read, actor_type: str, states: dict[str, str], last_of: str | None) -> Evaluation:
-    """Store states of a former host, unless transactions may have changed them. ``last_of`` has no further ones."""
-    if read(type_row(actor_type)) is not None:
+def _finish(request: FinishRequest, read: Read) -> Evaluation:
+    return Evaluation(True, None, {COMMIT + uuid: None for uuid in request.uuids})
+
+
+def _move(request: MoveRequest, read: Read) -> Evaluation:
+    actor_type = request.actor_type
+    if read(type_row(actor_type)) is not None:  # transactions may have changed the states
         return Evaluation(False)
-    writes: dict[str, str | None] = {state_row(actor_type, key): text for key, text in states.items()}
-    if last_of is not None:
-        writes[moved_row(actor_type, last_of)] = "moved"
+    writes: dict[str, str | None] = {state_row(actor_type, key): text for key, text in request.states.items()}
+    if request.last_of is not None:
+        writes[moved_row(actor_type, request.last_of)] = "moved"
     return Evaluation(True, None, writes)
+
+
+def _open(request: OpenRequest, read: Read) -> Evaluation:
+    return Evaluation(True, None, {type_row(request.actor_type): "open"})
+
+
+def _look_up(request: LookUpRequest, read: Read) -> Evaluation:
+    return Evaluation(False)

@@ -8,7 +8,7 @@ from orbit_net._base.strict_json import read_own_json, write_exact_keys, write_s
 from orbit_net._transports.common.idempotency import digest
 from orbit_net._transports.common.replication import Verdict
 from orbit_net._transports.transactions.replicated.requests import (
-    LOOK_UP,
+    LookUpRequest,
     in_doubt,
     raise_unless_committed,
     unavailable,
@@ -43,7 +43,7 @@ async def check_unused(actors: ReplicatedActors, attempt: Attempt) -> None:
 async def look_up(actors: ReplicatedActors, attempt: Attempt) -> None:
     """Raise if the key has got a receipt since the attempt has started, whose commit may have caused its failure."""
     try:
-        outcome = await actors.group.submit(LOOK_UP, attempt.key, attempt.timeout, attempt.send_by)
+        outcome = await actors.group.submit(LookUpRequest(), attempt.key, attempt.timeout, attempt.send_by)
     except OrbitError as error:
         attempt.is_committing = True  # so it is repeated, like a commit whose outcome is unknown
         raise in_doubt(error) from error

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import REUSED
@@ -19,14 +19,12 @@ from orbit_net.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from orbit_net._transports.common.replication import Outcome
     from orbit_net._transports.transactions.core.drafts import Draft
     from orbit_net.model import AddressableReference
 
-LOOK_UP: Final = ("look up",)
-"""Changes nothing. With a key, it returns the receipt, if the member's earlier requests or any other have left one."""
 _REQUEST: Final = "\nrequest 1 "
 """Precedes a request's digest, and has its format."""
 
@@ -38,6 +36,60 @@ class Decision(NamedTuple):
     coordinator: str
     epoch: str | None
     record: str
+
+
+class CommitRequest(NamedTuple):
+    """Applies operations, all or none. It fails with a :class:`Failure`.
+
+    Attributes:
+        operations: For each, the type and the key of its actor, its ID, its kind, and the JSON of its data and undo.
+        decision: The fields of a :class:`Decision`, if hosted participants have voted too.
+        value: The JSON that a repetition returns.
+        states: The type, the key and the text of each hosted actor whose state the result is to have.
+    """
+
+    kind: Literal["commit"]
+    operations: Sequence[Sequence[Any]]
+    decision: Sequence[Any] | None
+    value: str | None
+    states: Sequence[Sequence[str]]
+
+
+class ResolveRequest(NamedTuple):
+    """Returns whether a transaction has committed. If not, it never will."""
+
+    kind: Literal["resolve"]
+    uuid: str
+    coordinator: str
+
+
+class FinishRequest(NamedTuple):
+    """Removes the rows of commits that all their participants have acknowledged."""
+
+    kind: Literal["finish"]
+    uuids: Sequence[str]
+
+
+class MoveRequest(NamedTuple):
+    """Stores states of a former host by key, unless the type is open. The host ``last_of`` has no further ones."""
+
+    kind: Literal["move"]
+    actor_type: str
+    states: Mapping[str, str]
+    last_of: str | None
+
+
+class OpenRequest(NamedTuple):
+    """Lets transactions use a type."""
+
+    kind: Literal["open"]
+    actor_type: str
+
+
+class LookUpRequest(NamedTuple):
+    """Changes nothing. With a key, it returns the receipt, if any earlier request has left one."""
+
+    kind: Literal["look up"] = "look up"
 
 
 class Failure(NamedTuple):
@@ -68,11 +120,11 @@ def commit_request(
     decision: Decision | None = None,
     value: str | None = None,
     states: Mapping[AddressableReference, str] | None = None,
-) -> tuple[Any, ...]:
+) -> CommitRequest:
     """Return the request to apply operations. Its result gets the JSON ``value``, and hosted actors' ``states``."""
     fields = [(*name_of(actor), identity, kind, data, undo) for actor, kind, identity, data, undo in drafts]
     hosted = [(*name_of(actor), text) for actor, text in states.items()] if states else ()
-    return "commit", fields, decision, value, hosted
+    return CommitRequest("commit", fields, decision, value, hosted)
 
 
 def function_value(result: str, request: str) -> str:

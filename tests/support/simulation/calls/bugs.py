@@ -13,15 +13,17 @@ __all__ = ["BUGS"]
 _EARLY_READ = """node = self._node
     if node.is_leader() and request[0] == "call" and request[3] == "read":
         node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
-        early = node.evaluator._evaluate(request, node.evaluator._read)
+        early = node.requests.evaluate(request, node.evaluator._read)
         if early.is_success:
             return Outcome(Verdict.SUCCEEDED, early.result, 0)
     return await"""
 
 BUGS = {
     "a read is answered from the overlay": Bug(SystemClient, "submit", "return await", _EARLY_READ),
-    "a retry runs again": Bug(executor, "_earlier_outcome", "if stored == sequence:", "if False:"),
-    "a late first attempt runs": Bug(executor, "_earlier_outcome", "if stored > sequence", "if False", seed=4),
+    "a retry runs again": Bug(executor, "_earlier_outcome", "if stored.sequence == lane.sequence:", "if False:"),
+    "a late first attempt runs": Bug(
+        executor, "_earlier_outcome", "if stored.sequence > lane.sequence", "if False", seed=4
+    ),
     "a call that has committed is appended again in a later term": Bug(
         ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None", seed=14
     ),

@@ -29,7 +29,7 @@ __all__ = ["BUGS", "STRANDING_BUGS"]
 _EARLY_REFUSAL = """node = self._node
     if node.is_leader() and key is None and request[0] == "commit":
         node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
-        early = node.evaluator._evaluate(__import__("json").loads(part[1:])[-1], node.evaluator._read)
+        early = node.requests.evaluate(__import__("json").loads(part[1:])[-1], node.evaluator._read)
         if not early.is_success:
             return Outcome(Verdict.FAILED, early.result, 0)
     return await"""
