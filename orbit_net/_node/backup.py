@@ -29,10 +29,9 @@ if TYPE_CHECKING:
     from orbit_net._node.lone_group import LoneGroup
     from orbit_net._node.replication import Replication
     from orbit_net._node.topology import Topology
-    from orbit_net._transports.transactions.claims.agreement import Agreement
+    from orbit_net._node.transactions import TransactionPart
     from orbit_net.proto.orbit.node import BackupRequest
     from orbit_net.server import ServerStream
-    from orbit_net.transactions import TransactionNode
 
 _GROUP_TIMEOUT: Final = 5.0
 """Seconds for the group's response: more than an election, and well below the limit of the pause."""
@@ -44,8 +43,7 @@ class NodeBackup:
 
     topology: Topology
     folder: DataFolder | None
-    transactions: TransactionNode | None
-    agreement: Agreement | None
+    transactions: TransactionPart | None
     replication: Replication | None
     group: GroupMember | None
     lone_group: LoneGroup | None
@@ -57,8 +55,8 @@ class NodeBackup:
             request = await steps.begin()
             await self._check_complete()
             pause = steps.unpaused()
-            if self.topology.hosts and self.transactions is not None and self.agreement is not None:
-                pause = steps.paused(self.agreement.pause, self.transactions)
+            if self.topology.hosts and self.transactions is not None:
+                pause = steps.paused(self.transactions.agreement.pause, self.transactions.node)
             async with pause:
                 hosted = await self._hosted_parts()
                 replicated = await self._group_parts() if request.raft else ()
@@ -68,19 +66,20 @@ class NodeBackup:
 
     async def _check_complete(self) -> None:
         """Raise unless the node is known to have the states that its arguments give it."""
-        if self.agreement is not None:
-            await self.agreement.try_to_agree()
-            if not self.agreement.verified:
+        if self.transactions is not None:
+            await self.transactions.agreement.try_to_agree()
+            if not self.transactions.agreement.verified:
                 raise ClusterError("it has a new folder, and waits for its peers to confirm that. Start all of them")
         if self.replication is not None and self.replication.placement.moving:
             raise ClusterError("it is still moving states into the Raft group")
 
     async def _hosted_parts(self) -> Iterable[StatePart]:
         section = EmbeddedSection(node=str(self.topology.own), peers=sorted(map(str, self.topology.addresses)))
-        if self.folder is None or self.transactions is None or self.agreement is None:
+        if self.folder is None or self.transactions is None:
             return [StatePart(embedded=section)]
-        host = host_of(self.transactions.participants)
-        section.stored_types, section.pinned_types = sorted(host.types), sorted(self.agreement.pinned_types)
+        host = host_of(self.transactions.node.participants)
+        section.stored_types = sorted(host.types)
+        section.pinned_types = sorted(self.transactions.agreement.pinned_types)
         stored = await export_states(host)
         return chain([StatePart(embedded=section)], (StatePart(records=chunk) for chunk in encode_states(stored)))
 

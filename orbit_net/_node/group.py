@@ -17,6 +17,7 @@ import anyio
 from orbit_net._actors.replicated.protocol import ROUTES_WITHOUT_CLASSES
 from orbit_net._base.log.escape import printable
 from orbit_net._node.growth import Growth
+from orbit_net._node.part import Part
 from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.group.swap import SWAP_ROUTES
 from orbit_net._transports.raft.consensus import ConsensusView
@@ -28,14 +29,12 @@ from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, Raf
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
-    from pathlib import Path
 
-    from orbit_net._node.settings import PartSettings
-    from orbit_net._node.topology import Topology
+    from orbit_net._base.aio.closing import Caller
+    from orbit_net._node.arguments import NodeArguments
+    from orbit_net._node.part import Supervisor
     from orbit_net._transports.common.replication import EvaluationTask
     from orbit_net._transports.transactions.claims.client import ClaimClient
-    from orbit_net.raft import IncrementalStateMachine, StateMachine
-    from orbit_net.security import ClusterSecurity
 
 _PAUSE: Final = 0.1
 """Seconds between two requests to a peer that has not confirmed."""
@@ -45,33 +44,31 @@ _INTERVAL: Final = 1.0
 _log: Final = logging.getLogger("orbit_net.raft")
 
 
-class GroupMember(MemberDuties):
-    """The Raft components of one node, with their log in ``folder``."""
+class GroupMember(MemberDuties, Part):
+    """The Raft components of one node. ``evaluation_task`` runs the methods of its actor classes, if it has any."""
 
-    def __init__(
-        self,
-        topology: Topology,
-        folder: Path,
-        state_machine: StateMachine | IncrementalStateMachine | None,
-        security: ClusterSecurity | None,
-        client: ClaimClient,
-        evaluation_task: EvaluationTask | None,
-        settings: PartSettings,
-    ) -> None:
-        self.transport_config = settings.transport
-        self._topology, self._client = topology, client
+    can_become_unready = True
+
+    def __init__(self, arguments: NodeArguments, client: ClaimClient, evaluation_task: EvaluationTask | None) -> None:
+        assert arguments.folder is not None
+        topology = arguments.topology
+        self.transport_config = arguments.settings.transport
+        self._topology = topology
+        self._client = client
         self._voters = frozenset(map(str, topology.voters))
         self._is_lone = len(self._voters) == 1
         self.node = RaftNode(
             topology.own,
             topology.voters,
-            settings.raft,
-            state_machine=state_machine,
-            storage=DurableStorage(folder),
+            arguments.settings.raft,
+            state_machine=arguments.state_machine,
+            storage=DurableStorage(arguments.folder.raft),
             handlers=(),
             random=Random(),
-            security=security,
+            security=arguments.security,
             evaluation_task=evaluation_task,
+            checks_members=False,  # _watch reports each difference, by the name of the node's argument
+            witnesses=topology.addresses if self._is_lone else None,
         )
         # A leader also gets the requests of parts that only its peers run. Its own parts replace these routes.
         self.node.requests.add(SWAP_ROUTES)
@@ -79,11 +76,8 @@ class GroupMember(MemberDuties):
         self.node.requests.add(routes_without_participants(str(topology.own)))
         self.raft: RaftConsensus = ConsensusView(self.node)
         super().__init__(self.raft)
-        self.service = RaftService(self.raft)
+        self.services = [RaftService(self.raft)]
         self.system = SystemClient(self.node)
-        self.node.checks_members = False  # _watch reports each difference, by the name of the node's argument
-        if self._is_lone:
-            self.node.witnesses = topology.addresses
 
     @property
     def _has_log(self) -> bool:
@@ -95,12 +89,37 @@ class GroupMember(MemberDuties):
         await self.raft.open()
         await self.raft.start(GrpcRaftTransport(self._topology.own, addresses, config=self.transport_config))
 
+    def start(self, supervisor: Supervisor) -> None:
+        """Start :meth:`run`, and stop the node if Raft stops."""
+        supervisor.start_vital(self.raft.wait_stopped)
+        supervisor.start_vital(self.run)
+
+    async def wait_ready(self) -> None:
+        """Wait until the member has every acknowledged write, and its vote counts."""
+        await self.wait_caught_up()
+
+    async def wait_unready(self) -> None:
+        """Wait until the member has been removed, or is cut off from the leader."""
+        await self.wait_cut_off()
+
+    async def step_aside(self) -> None:
+        """Hand over the leadership."""
+        await self.hand_over()
+
+    def caller(self) -> Caller | None:
+        """Return the current task if it runs an event handler."""
+        return self.node.caller()
+
+    async def aclose(self) -> None:
+        """Stop Raft, and close its log."""
+        await self.raft.aclose()
+
     async def run(self) -> None:
         """Found the group if that is due, and watch it until cancelled. Raises :class:`ConfigurationError`."""
         is_new = not self._has_log
         if self._is_lone and is_new:
             await self._confirm_no_group()
-        self.node.started().core.bootstrap.is_held = False
+        self.node.allow_founding()
         self.skip_first_timeout()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.watch_forwarding)

@@ -43,10 +43,10 @@ class GroupServices:
             settings=forwarding_settings(raft, group.transport_config or TransportConfig()), tls=tls
         )
         self.route = LeaderRoute(raft, members, channels, lambda: raft.started().applied)
-        self.changes = raft.changes = ForwardedChanges(raft, self.route)
+        self.changes = ForwardedChanges(raft, self.route)
+        raft.changes = self.changes  # a cycle: the route to the leader needs the node whose changes take it
         guard = CallGuard(raft)
-        cluster = ClusterService(guard, raft, self.route, members)
-        cluster.check_operator = check_operator
+        cluster = ClusterService(guard, raft, self.route, members, check_operator)
         self.services: list[object] = [cluster, LeadershipService(guard, raft, self.route, members, check_operator)]
         if isinstance(raft.state_machine, KeyValueStore):
             self.services.append(

@@ -72,7 +72,7 @@ class ActorGroup(ActorAccess):
             evaluation_task=worker,
         )
         self._node.requests.add(SWAP_ROUTES)
-        self._states = GroupStates(self._node, SystemClient(self._node), checked, lambda: None)
+        self._states = GroupStates(self._node, SystemClient(self._node), checked, None)
         self._actors = GroupActors(checked, self._states, worker, self._tasks, self._node.running, self._timing)
 
     def _engine(self) -> GroupActors:

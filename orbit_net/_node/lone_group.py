@@ -40,7 +40,7 @@ class LoneGroup:
             self._started.set()
             await member.run_beside(task)
         finally:
-            await member.raft.aclose()
+            await member.aclose()
 
     @property
     def _group(self) -> Group:

@@ -17,12 +17,11 @@ from orbit_net.proto.orbit.node import GetReportResponse, MemberReport, NodePhas
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._actors.replicated.states import GroupStates
     from orbit_net._node.group import GroupMember
     from orbit_net._node.group_services import GroupServices
+    from orbit_net._node.readiness import Readiness
     from orbit_net._node.topology import Topology
     from orbit_net._node.traffic import TrafficMeter
     from orbit_net._operations.transactions import OpenTransactions
@@ -44,37 +43,36 @@ _STOPPING: Final = "the node is shutting down"
 
 
 class EmbeddedOperatorService(CommonOperatorService):
-    """The operator's view of a node. ``is_ready`` returns whether its health name ``readiness`` is SERVING.
+    """The operator's view of a node. Each keyword argument is None if the node lacks that component.
 
     Attributes:
         members: The nodes of the cluster.
         group_services: The services of its Raft group, if it has one.
-        placement: Opens its replicated actor types, once it runs.
-        is_stopping: Set it when the node starts to shut down.
     """
 
     def __init__(
         self,
         topology: Topology,
         security: ClusterSecurity | None,
+        readiness: Readiness,
+        channels: ChannelFactory,
+        *,
         transactions: TransactionNode | None,
         group: GroupMember | None,
+        placement: GroupPlacement | None,
         actors: GroupActors | None,
-        is_ready: Callable[[], bool],
         states: GroupStates | None,
-        channels: ChannelFactory,
     ) -> None:
         self.members = Members(topology, group)
-        checks = EmbeddedChecks(topology.own, self.members, group, actors, states, channels, is_ready)
+        checks = EmbeddedChecks(topology.own, self.members, group, actors, states, channels, readiness.is_ready)
         super().__init__(checks, self.members.includes, self.members.addresses, security)
         # A program may secure only its clients, as with TLS alone. Those behind a local proxy are no operators.
         self._trusts_loopback = security is None or security.trust_loopback is True
-        self.placement: GroupPlacement | None = None
-        self.is_stopping = False
+        self._placement = placement
         self._topology = topology
         self._transactions = transactions
         self._actors = actors
-        self._is_ready = is_ready
+        self._readiness = readiness
         self._tasks = TaskOwner("a node's operator service")
         self._meter: TrafficMeter | None = None
         self.group_services: GroupServices | None = None
@@ -98,14 +96,14 @@ class EmbeddedOperatorService(CommonOperatorService):
 
     async def _report(self, request: GetReportRequest) -> GetReportResponse:
         own, addresses = self._topology.own, self.members.addresses()
-        is_ready = self._is_ready()
+        is_ready = self._readiness.is_ready()
         report = GetReportResponse(
             node_id=own.key,
             namespace=own.namespace,
             version=orbit_net.__version__,
             address=str(self._topology.addresses[own]),
             uptime=self._uptime,
-            phase=NodePhase.DRAINING if self.is_stopping else NodePhase.SERVING,
+            phase=NodePhase.DRAINING if self._readiness.is_stopping else NodePhase.SERVING,
             not_ready=[] if is_ready else [self._why_not_ready()],
             serves=is_ready,
             warnings=current_pacer().warnings(),
@@ -113,9 +111,9 @@ class EmbeddedOperatorService(CommonOperatorService):
             transactions=None if self._transactions is None else TransactionReport(),
             embedded=True,
         )
-        if self.placement is not None and is_ready:
-            report.warnings += self.placement.warnings()
-            report.degraded += filter(None, [self.placement.why_not_serving])
+        if self._placement is not None and is_ready:
+            report.warnings += self._placement.warnings()
+            report.degraded += filter(None, [self._placement.why_not_serving])
         self._traffic().report(report)
         if self._transactions is not None:
             self._open_transactions().report(report)
@@ -126,12 +124,12 @@ class EmbeddedOperatorService(CommonOperatorService):
 
     def problem(self) -> str:
         """Return why the node is not ready, or nothing if it is."""
-        return "" if self._is_ready() else self._why_not_ready()
+        return "" if self._readiness.is_ready() else self._why_not_ready()
 
     def _why_not_ready(self) -> str:
-        if self.is_stopping:
+        if self._readiness.is_stopping:
             return _STOPPING
-        if self.placement is not None and (reason := self.placement.why_not_serving) is not None:
+        if self._placement is not None and (reason := self._placement.why_not_serving) is not None:
             return reason
         if self._actors is not None and (reason := self._actors.obstacle) is not None:
             return reason

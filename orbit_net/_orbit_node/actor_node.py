@@ -170,6 +170,7 @@ class ActorNode(Caller):
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
         self._parts = ActorParts(self._router, local, self._new_registry, self._service, self._abandon_link, channels)
+        # A cycle: the registry and the invoker deliver to the local actors.
         local.host_typed = lambda *given: self._parts.durable().register(*given)
         local.reentrant = self._invoker.reentrant
         self._unsubscribe: Callable[[], None] | None = None
@@ -186,11 +187,9 @@ class ActorNode(Caller):
             is_active=lambda: self._router.status is NodeStatus.ACTIVE,
             hosts=self.actors.hosts,
             nodes=self._lookup.nodes,
+            is_placed=lambda reference: not self._lookup.leased or self._lookup.cached_owner(reference) is not None,
         )
-        registry = Registry(access, self._tasks, self._links.timers, self._random, self._router.deliver)
-        if self._lookup.leased:
-            registry.is_placed = lambda reference: self._lookup.cached_owner(reference) is not None
-        return registry
+        return Registry(access, self._tasks, self._links.timers, self._random, self._router.deliver)
 
     @property
     def status(self) -> NodeStatus:

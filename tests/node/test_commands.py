@@ -136,7 +136,7 @@ async def test_calls_and_transactions_are_counted_only_after_a_report(tmp_path, 
         await committed_after_one_more()
         monkeypatch.setattr("orbit_net._node.traffic._LINGER", 0)
         assert await committed_after_one_more() == (2, ["/orbit.node.OperatorService/GetReport"])
-        await until(lambda: "closed" in repr(node._operator._meter._metrics))
+        await until(lambda: "closed" in repr(node._parts.operator._meter._metrics))
         assert (await committed_after_one_more())[0] == 2
 
 

@@ -124,7 +124,7 @@ class Changes:
 class GroupStates:
     """The states of ``node``, a member of ``group``. The coroutines raise :class:`StorageError` without a leader.
 
-    ``classes`` are the names of the node's actor classes. ``replicated`` returns its replicated participants, if any.
+    ``classes`` are the names of the node's actor classes. ``replicated`` has its replicated participants, if any.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class GroupStates:
         node: RaftNode,
         group: SystemClient,
         classes: Collection[str],
-        replicated: Callable[[], ReplicatedActors | None],
+        replicated: ReplicatedActors | None,
     ) -> None:
         self._classes = classes
         self.group = group
@@ -144,7 +144,7 @@ class GroupStates:
 
     def participants(self, actor_type: str) -> ParticipantRows | None:
         """Return the rows of the replicated participants, if ``actor_type`` is one of theirs."""
-        actors = self._replicated()
+        actors = self._replicated
         if actors is None or actor_type not in actors.types:
             return None
         from orbit_net._actors.replicated.participants import ParticipantRows  # noqa: PLC0415 - only if used

@@ -61,17 +61,26 @@ class ClusterService(GuardedService, ClusterBase):
 
     etcd identifies a new member by its URL, but Raft needs its name. So the node must already be running, and is
     queried for it. It has either no members, or the log with which it was removed from this cluster.
+
+    ``check_operator`` raises :class:`GRPCError` unless the current call may change the members. ``removal_objection``
+    returns why a member must not be removed, if it must not.
     """
 
-    def __init__(self, guard: CallGuard, raft: RaftNode, route: LeaderRoute, members: MemberList) -> None:
+    def __init__(
+        self,
+        guard: CallGuard,
+        raft: RaftNode,
+        route: LeaderRoute,
+        members: MemberList,
+        check_operator: Callable[[], None],
+        removal_objection: Callable[[NodeId], str | None] | None = None,
+    ) -> None:
         super().__init__(guard)
         self._raft = raft
         self._route = route
         self._members = members
-        self.removal_objection: Callable[[NodeId], str | None] = lambda node: None
-        """Returns why a member must not be removed, if it must not."""
-        self.check_operator: Callable[[], None] = guard.check_operator
-        """Raises :class:`GRPCError` unless the current call may change the members."""
+        self._check_operator = check_operator
+        self._removal_objection = removal_objection or (lambda node: None)
 
     async def member_list(self, request: MemberListRequest) -> MemberListResponse:
         """List the members."""
@@ -103,7 +112,7 @@ class ClusterService(GuardedService, ClusterBase):
 
     async def member_add(self, request: MemberAddRequest) -> MemberAddResponse:
         """Add the node at the given address, and promote it once it has caught up."""
-        self.check_operator()
+        self._check_operator()
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberAddResponse:
@@ -144,11 +153,11 @@ class ClusterService(GuardedService, ClusterBase):
 
     async def member_remove(self, request: MemberRemoveRequest) -> MemberRemoveResponse:
         """Remove a member."""
-        self.check_operator()
+        self._check_operator()
 
         async def here() -> MemberRemoveResponse:
             node = self._find(request.id)
-            if (objection := self.removal_objection(node)) is not None:
+            if (objection := self._removal_objection(node)) is not None:
                 raise GRPCError(Status.FAILED_PRECONDITION, f"etcdserver: {objection}")
             await _changed(self._raft.remove_node(node))
             return MemberRemoveResponse(header=self._route.header(), members=await self._describe())
@@ -159,7 +168,7 @@ class ClusterService(GuardedService, ClusterBase):
 
     async def member_update(self, request: MemberUpdateRequest) -> MemberUpdateResponse:
         """Change a member's address."""
-        self.check_operator()
+        self._check_operator()
         address = _address(request.peer_ur_ls)
 
         async def here() -> MemberUpdateResponse:
@@ -174,7 +183,7 @@ class ClusterService(GuardedService, ClusterBase):
 
     async def member_promote(self, request: MemberPromoteRequest) -> MemberPromoteResponse:
         """Promote a learner to a voter."""
-        self.check_operator()
+        self._check_operator()
 
         async def here() -> MemberPromoteResponse:
             node = self._find(request.id)

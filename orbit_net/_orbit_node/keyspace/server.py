@@ -121,7 +121,10 @@ class KeyspaceServer(Openable):
 
 
 class KeyspaceHost:
-    """The implementation of :class:`KeyspaceServer`, which an ``OrbitNode`` uses directly."""
+    """The implementation of :class:`KeyspaceServer`, which an ``OrbitNode`` uses directly.
+
+    That node has its own ``guard``, and passes ``check_operator`` and ``removal_objection`` for the cluster's service.
+    """
 
     def __init__(
         self,
@@ -134,6 +137,9 @@ class KeyspaceHost:
         connector: Callable[[str], Awaitable[ByteStream]] | None = None,
         random: Random | None = None,
         transport: TransportConfig | None = None,
+        guard: Guard | None = None,
+        check_operator: Callable[[], None] | None = None,
+        removal_objection: Callable[[NodeId], str | None] | None = None,
     ) -> None:
         raft = node_of(consensus)
         instance("config", config, KeyspaceConfig)
@@ -152,9 +158,8 @@ class KeyspaceHost:
         notices = CommitNotices(raft, self._members)
         factory = ChannelFactory(settings=settings, tls=tls, connector=connector, interceptors=[notices.receive])
         self.route = KeyspaceRoute(raft, keyspace, self._members, factory, notices)
-        guard, members, route = Guard(raft), self._members, self.route
-        self.guard = guard
-        self.cluster = ClusterService(guard, raft, route, members)
+        guard = guard or Guard(raft)
+        members, route = self._members, self.route
         self.services: list[Service] = [
             KeyValueService(guard, keyspace, route, members, config.max_size),
             WatchService(guard, keyspace, self._watches, members, route, self._leader_watch, config.progress_interval),
@@ -162,7 +167,7 @@ class KeyspaceHost:
                 guard, keyspace, route, members, self._lessor, least=config.least_lease, random=random or Random()
             ),
             MaintenanceService(guard, raft, keyspace, route, members, max_size=config.max_size),
-            self.cluster,
+            ClusterService(guard, raft, route, members, check_operator or guard.check_operator, removal_objection),
         ]
         """``KV``, ``Watch``, ``Lease``, ``Maintenance`` and ``Cluster`` of ``etcdserverpb``."""
 

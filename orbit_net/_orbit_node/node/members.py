@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from orbit_net._rpc.transport.security.credentials import credentials_of
 from orbit_net.model import NodeId
 
 if TYPE_CHECKING:
@@ -36,6 +37,12 @@ class Members:
         """This node's member of the key space, if it has one."""
         self.directory_tls: Credentials | None = None
         """The loaded credentials for etcd or the key space. A client that is created later must not read the files."""
+        if config.directory.kind == "etcd" and config.directory.tls is not None:
+            self.directory_tls = credentials_of(config.directory.tls)
+
+    def set_address(self, address: str) -> None:
+        """Record where others reach this node, once it listens."""
+        self.address = address
 
     def addresses(self) -> dict[NodeId, str]:
         """Return the nodes of the cluster, this one included, and their current addresses.

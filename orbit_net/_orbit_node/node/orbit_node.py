@@ -307,12 +307,13 @@ class OrbitNode(Openable):
         await self._tasks.open()
         targets = await self.server.listen(self.config.listen)
         info = info_of(self.config, self.config.node.name, self.config.address(targets[0]))
-        self._parts.members.address = info.target
+        self._parts.members.set_address(info.target)
         self._parts.store.set_address(info.target)
         if isinstance(self.directory, PeerDirectory):
             await self.directory.join(info)  # a static directory never blocks
         else:
             gate = JoinGate(self._parts, self.directory, self._readiness)
+            # A cycle: the gate needs the node's parts, of which the router is one.
             self._parts.actor_parts.router.lookup_rejection = gate.rejection
             self._tasks.start_soon(gate.run)
         _log.info("%s is listening on %s", self.node_id, " and ".join(targets), extra={"node": str(self.node_id)})

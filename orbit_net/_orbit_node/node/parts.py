@@ -13,7 +13,6 @@ from orbit_net._orbit_node.node.members import Members
 from orbit_net._orbit_node.node.reach.state import ReachState
 from orbit_net._orbit_node.node.store.backend import NodeStore
 from orbit_net._orbit_node.node.store.unhosted import UnhostedTypes
-from orbit_net._rpc.transport.security.credentials import credentials_of
 from orbit_net._rpc.transport.sockets.address import TcpAddress
 from orbit_net._transports.common.silence import PeerKind, noticing_silence
 from orbit_net._transports.streams.settings import LinkSettings
@@ -72,8 +71,6 @@ def new_parts(
     reach = ReachState()
     peers = [info_of(config, name, address) for name, address in config.peers.items()]
     members = Members(config)
-    if config.directory.kind == "etcd" and config.directory.tls is not None:
-        members.directory_tls = credentials_of(config.directory.tls)
     directory = _new_directory(config, peers, reach, members, placement)
     if state_machine is not None and (config.directory.kind == "raft" or not config.has_raft):
         reason = (
@@ -93,8 +90,8 @@ def new_parts(
     )
     unhosted = UnhostedTypes(config, directory, members, store)
     actor_parts = actors._parts  # noqa: SLF001 - not public
-    actor_parts.checks_schemas = False
-    if config.directory.kind == "raft":
+    actor_parts.checks_schemas = False  # a cycle: the store may need the server, which serves the actors
+    if config.directory.kind == "raft":  # a cycle: the actors, which load these credentials, need the directory
         members.directory_tls = actor_parts.channels.loaded
     return NodeParts(
         config, directory, members, actors, actor_parts, store, unhosted, metrics, state_machine, reach, placement

@@ -33,13 +33,17 @@ def own_report(support: MemberSupport | None = None) -> dict[str, str]:
 
 
 class MemberSupport:
-    """The latest reports of the peers of ``node``. Without ``is_reported``, all are taken as current."""
+    """The latest reports of the peers of ``node``. Before :meth:`expect_reports`, all are taken as current."""
 
     def __init__(self, node: str, clock: KeyClock, machines: MachineCheck) -> None:
         self.machines = machines
         self._clock = clock
-        self.is_reported = False
+        self._is_reported = False
         self._supports = {node: True}
+
+    def expect_reports(self) -> None:
+        """Record that the node's transport carries the reports."""
+        self._is_reported = True
 
     def report(self, member: str, metadata: Mapping[str, Any]) -> None:
         """Record the metadata of a member's stream."""
@@ -54,7 +58,7 @@ class MemberSupport:
     def objection(self, members: Iterable[str]) -> str | None:
         """Return why system entries cannot be enabled in a group of ``members``."""
         lacking = sorted(member for member in members if not self._supports.get(member))
-        if not (lacking and self.is_reported):
+        if not (lacking and self._is_reported):
             return None
         is_old = lacking[0] in self._supports
         cause = "runs an older release or Orbit-RS: upgrade it" if is_old else "has not reported its release: start it"

@@ -208,11 +208,13 @@ class Position(NamedTuple):
 class RaftNode:
     """The implementation of ``RaftConsensus``, and the receiver of its transport.
 
+    Args:
+        checks_members: Whether ``cluster_nodes`` is compared with the stored members.
+        witnesses: For a node that lists no other voter: the peers that the caller queries before it calls
+            :meth:`allow_founding`.
+
     Attributes:
         driver: None until the node has started, as are ``transport`` and ``reachability``.
-        checks_members: Whether ``cluster_nodes`` is compared with the stored members. Clear it before the start.
-        witnesses: For a node that lists no other voter: the peers that the caller queries before this node may found
-            a group. Set it before the start, and clear ``core.bootstrap.is_held`` once they have all responded.
         leader_listeners: Called when the leader may have changed. They must not block or raise.
         turn_listeners: Called after each turn of the driver and when it stops, under the same rules. Keyed by owner.
         replies: Routes responses to the incoming calls that carried the requests.
@@ -234,6 +236,8 @@ class RaftNode:
         random: Random,
         security: ClusterSecurity | None,
         evaluation_task: EvaluationTask | None = None,
+        checks_members: bool = True,
+        witnesses: Collection[NodeId] | None = None,
     ) -> None:
         if state_machine is not None and storage is None:
             raise ConfigurationError(
@@ -259,9 +263,9 @@ class RaftNode:
         self.driver: Driver | None = None
         self.transport: MessageTransport | None = None
         self.reachability: LeaderReachability | None = None
-        self.checks_members = True
+        self._checks_members = checks_members
         self.changes: GroupChanges = self
-        self.witnesses: Collection[NodeId] | None = None
+        self._witnesses = witnesses
         self.adopted: set[str] = set()
         """The voters that this node has added by itself. An operator who adds one of them too has made no mistake."""
         self._notifications = StateChangePublisher(str(node_id), self.events, self.get_leader)
@@ -319,7 +323,8 @@ class RaftNode:
         core, conflict, record = await self._recover(config, _plain_names(self._first.voters, transport))
         initial_state = await self._state_before(core.log)
         self.key_clock.report(str(self.node_id), wall_time())
-        core.bootstrap.is_held = self.witnesses is not None
+        if self._witnesses is not None:
+            core.bootstrap.hold()
         router = self._router = MessageRouter(str(self.node_id), self.replies, sender)
         self.driver = Driver(
             core,
@@ -331,10 +336,11 @@ class RaftNode:
             record=record,
             initial_state=initial_state,
             send=router.send,
+            query_outcome=getattr(transport, "_query_outcome", None),
             changed=self._on_turn,
         )
-        self.support.is_reported = isinstance(transport, GrpcRaftTransport)
-        self.driver.outcomes.send = getattr(transport, "_query_outcome", None)
+        if isinstance(transport, GrpcRaftTransport):
+            self.support.expect_reports()
         self.driver.outcomes.remember(conflict)
         self.transport = sender
         reachability = self.reachability = LeaderReachability(self.driver, self.config.election_timeout[1])
@@ -349,7 +355,7 @@ class RaftNode:
             core.log.initial_state = None
             self.driver.keep_whole_log()
         listed = self._first.voters
-        if self.checks_members and listed and listed != core.log.membership.voters:
+        if self._checks_members and listed and listed != core.log.membership.voters:
             self._member_check = MemberCheck(listed, core, transport, self._tasks)
         # Start the transport first: the driver's first iteration may already send messages.
         with outside_call():  # a handler may start the node, which then applies the commands of all callers
@@ -358,6 +364,10 @@ class RaftNode:
             self._tasks.start_soon(self.events.run, self.driver.stop)
             self._tasks.start_soon(self.events.watch)
         self._on_turn()
+
+    def allow_founding(self) -> None:
+        """Let a node with ``witnesses`` found a group, since none of them has one."""
+        self.started().core.bootstrap.release()
 
     async def _recover(
         self, config: CoreConfig, objection: str | None
@@ -699,7 +709,7 @@ class RaftNode:
 
         await self._wait_for_removals(timeout)
         index = await self._change(driver, learner_step, NodeJoin(node_id, address), timeout)
-        if self.checks_members:
+        if self._checks_members:
             warn_of_unshared_addresses(driver.core, name, self.transport)
         if learner:
             return index
@@ -715,10 +725,10 @@ class RaftNode:
         """Refuse to grow a group beside which this node, with the same arguments and no log, would found a second."""
         if self._first.voters != {str(self.node_id)} or isinstance(self.storage, MemoryStorage):
             return
-        if self.witnesses is not None and new in self.witnesses:
+        if self._witnesses is not None and new in self._witnesses:
             return
         remedy = "Add it to peers"
-        if self.checks_members:
+        if self._checks_members:
             remedy = "List all voters in cluster_nodes (voters= of a RaftMember), or none"
         raise LoneFounder(
             f"cannot add {new}: {self.node_id} lists only itself, so after a lost disk it would found a second group. "
@@ -811,7 +821,7 @@ class RaftNode:
         timeout: Timeout,
     ) -> int:
         def target(now: Membership) -> Membership:
-            if not self.checks_members:  # an OrbitNode, which finds the founders in [peers]
+            if not self._checks_members:  # an OrbitNode, which finds the founders in [peers]
                 return change(now)
             return with_hints(change(now), now, self.transport)
 

@@ -166,7 +166,9 @@ class TransactionNode(Openable):
             security=security,
         )
         """The gRPC service that other nodes call. It also lists and resolves the transactions that are in doubt."""
-        wiring, messenger = wiring_of(self.service), messenger_of(self.sender)
+        # The public constructors above take no private collaborator, so their components get those here.
+        wiring = wiring_of(self.service)
+        messenger = messenger_of(self.sender)
         assert messenger is not None
         if fixed is not None:
             messenger.voters = fixed.voters

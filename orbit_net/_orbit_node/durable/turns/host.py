@@ -62,6 +62,7 @@ class NodeAccess(NamedTuple):
         is_active: Returns whether the node is neither draining nor stopped.
         hosts: Returns whether an actor is active on this node.
         nodes: Returns the nodes that the directory lists.
+        is_placed: Returns whether an actor's owner is known without a request to the directory.
     """
 
     sender: Sender
@@ -71,6 +72,7 @@ class NodeAccess(NamedTuple):
     is_active: Callable[[], bool]
     hosts: Callable[[AddressableReference], bool]
     nodes: Callable[[], Iterable[NodeInfo]]
+    is_placed: Callable[[AddressableReference], bool]
 
 
 class Host(TypedCaller):
@@ -87,8 +89,7 @@ class Host(TypedCaller):
         super().__init__(node.sender, node.settings, random)
         self.node = node
         self.redeliver = redeliver
-        self.is_placed: Callable[[AddressableReference], bool] = lambda _: True
-        """Returns whether an actor's owner is known without a request to the directory."""
+        self.is_placed = node.is_placed
         self.classes: dict[str, type] = {}
         """The registered classes, by the name of their type."""
         self.durable_types: set[str] = set()

@@ -22,17 +22,28 @@ if TYPE_CHECKING:
 
 
 class Guard(CallGuard):
-    """Also checks which keys a call may use."""
+    """Also checks which keys a call may use.
 
-    def __init__(self, raft: RaftNode) -> None:
+    Args:
+        raft: The node whose key space it guards.
+        cluster_prefix: The prefix of the cluster's own keys, on an ``OrbitNode``.
+        protection: The further checks of writes, on a node with ``directory.protected``.
+        before_revoke: Called with the lease that the current call is about to revoke.
+    """
+
+    def __init__(
+        self,
+        raft: RaftNode,
+        *,
+        cluster_prefix: bytes | None = None,
+        protection: Protection | None = None,
+        before_revoke: Callable[[int], None] | None = None,
+    ) -> None:
         super().__init__(raft)
         self._private: tuple[bytes, Callable[[Peer], bool]] | None = None
-        self.cluster_prefix: bytes | None = None
-        """The prefix of the cluster's own keys, on an ``OrbitNode``."""
-        self.protection: Protection | None = None
-        """The further checks of writes, on a node with ``directory.protected``."""
-        self.before_revoke: Callable[[int], None] = lambda lease: None
-        """Called with the lease that the current call is about to revoke."""
+        self.cluster_prefix = cluster_prefix
+        self.protection = protection
+        self.before_revoke = before_revoke or (lambda lease: None)
 
     def restrict(self, prefix: bytes, allows: Callable[[Peer], bool]) -> None:
         """Reserve the keys under ``prefix`` for the peers that ``allows`` accepts, if the cluster has security."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from pathlib import Path
+from random import Random
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -22,6 +23,7 @@ from orbit_net._base.aio.lifecycle import close_in_turn
 from orbit_net._operations.raft_report import raft_report
 from orbit_net._orbit_node.etcd.keys import Keys
 from orbit_net._orbit_node.keyspace.server import KeyspaceHost
+from orbit_net._orbit_node.keyspace.services.guard import Guard
 from orbit_net._orbit_node.keyspace.services.protection import Protection
 from orbit_net._orbit_node.node.features import Feature
 from orbit_net._orbit_node.node.features.address_check import AddressCheck
@@ -30,8 +32,9 @@ from orbit_net._orbit_node.node.gates.proven_members import ProvenMembers
 from orbit_net._orbit_node.node.peer_probe import peer_progress, peer_statuses
 from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net._orbit_node.node.store.backend import state_keys
-from orbit_net._transports.raft.consensus import node_of
+from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
+from orbit_net._transports.raft.node import RaftNode
 from orbit_net.errors import ConfigurationError, OrbitError, RaftError
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId, NodeStatus
@@ -86,21 +89,25 @@ class RaftFeature(Feature):
         storage: Storage = MemoryStorage()
         if config.folder is not None:
             storage = DurableStorage(Path(config.folder, "raft"), replace_damaged=config.node.replace_damaged)
-        self.consensus = RaftConsensus(
+        self.raft = raft = RaftNode(
             config.node_id,
             [] if config.node.joins else list(members.peers) or [config.node_id],
             config.raft,
             state_machine=self.machine,
             storage=storage,
+            handlers=(),
+            random=Random(),
             security=config.security,
+            checks_members=False,  # [peers] may list a node before it is added
         )
-        self.raft = raft = node_of(self.consensus)
-        raft.checks_members = False  # [peers] may list a node before it is added
+        self.consensus: RaftConsensus = ConsensusView(raft)
         raft.leader_listeners.append(readiness.recheck.set)
         self._keyspace = self._new_keyspace(keys, operators) if self.machine is keys else None
         self.services = [RaftService(self.consensus), *(() if self._keyspace is None else self._keyspace.services)]
         self.drain_steps = [("leadership", config.drain.leadership, self._hand_over_leadership)]
-        members.agreed, members.added = lambda: raft.recognition.members, self._addresses
+        # A cycle: Raft starts from the members, and then decides on them.
+        members.agreed = lambda: raft.recognition.members
+        members.added = self._addresses
         self._probe = RaftProbe(parts, raft)
         self._catch_up = CatchUp(raft.position, self._probe.leader_log)
         self._duties = MemberDuties(self.consensus, elections=_ELECTIONS)
@@ -117,19 +124,25 @@ class RaftFeature(Feature):
             is_needed = parts.store.is_needed or keys.versions.get(state.format) is not None
             return not is_needed or operators.is_operator(peer) or members.find(peer) is not None
 
-        server = KeyspaceHost(
-            self.consensus, keys, addresses=dict(parts.members.peers), transport=parts.config.transport
+        is_protected = parts.config.directory.protected
+        protection = _new_protection(parts, keys, operators) if is_protected or parts.config.security else None
+        guard = Guard(
+            self.raft,
+            cluster_prefix=f"{parts.config.directory.prefix}/".encode(),
+            protection=protection if is_protected else None,
+            before_revoke=None if is_protected or protection is None else protection.warn_of_revocation,
         )
-        parts.members.own = server.route
-        server.guard.cluster_prefix = f"{parts.config.directory.prefix}/".encode()
-        server.guard.restrict(state.root, may_access_state)
-        if parts.config.directory.protected:
-            server.guard.protection = _new_protection(parts, keys, operators)
-        elif parts.config.security is not None:
-            server.guard.before_revoke = _new_protection(parts, keys, operators).warn_of_revocation
-        cluster = server.cluster
-        cluster.removal_objection = lambda node: parts.members.removal_objection(node)
-        cluster.check_operator = operators.check_operator  # a client that could add itself would pass as a member
+        guard.restrict(state.root, may_access_state)
+        server = KeyspaceHost(
+            self.consensus,
+            keys,
+            addresses=dict(parts.members.peers),
+            transport=parts.config.transport,
+            guard=guard,
+            check_operator=operators.check_operator,  # a client that could add itself would pass as a member
+            removal_objection=lambda node: parts.members.removal_objection(node),
+        )
+        parts.members.own = server.route  # a cycle: the key space needs the members' addresses
         return server
 
     def _addresses(self) -> dict[NodeId, str]:

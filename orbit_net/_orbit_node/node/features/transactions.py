@@ -60,11 +60,11 @@ class TransactionFeature(Feature):
             security=security,
         )
         self.open_transactions = OpenTransactions(self.node)
-        wiring_of(self.node.service).hosts = self._hosts
+        wiring_of(self.node.service).hosts = self._hosts  # a cycle: the homes guard the node that asks for them
         self.homes.guard(self.node)
         if security is not None:
             self.node.service.gate.restrict(members.is_member)
-        members.removal_objection = self.homes.removal_objection
+        members.removal_objection = self.homes.removal_objection  # a cycle: the homes are built from the members
         self._homes_service = HomesService(parts, operators, self.homes, self.node)
         self.services = [self.node.service, self._homes_service]
 

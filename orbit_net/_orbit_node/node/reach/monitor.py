@@ -93,6 +93,7 @@ class ReachMonitor(Feature):
     def start(self, tasks: TaskOwner) -> None:
         """Start the checks. They do not wait for the join, which an unreachable leader prevents."""
         self._steadiness = Steadiness(anyio.current_time())
+        # A cycle: the monitor needs the node's parts, of which that service is one.
         self._parts.actor_parts.service.report_reach = self._respond
         self._directory.subscribe(self._node_changed)
         tasks.start_soon(self._run)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from orbit_net._base.aio.backend import clock
 from orbit_net._transports.raft.core.outcome_history import OutcomeHistory
@@ -27,20 +27,25 @@ def check_not_skipped(conflict: Conflict) -> None:
         )
 
 
+SendQuery: TypeAlias = "Callable[[OutcomeQuery, OutcomeExchange], None]"
+
+
 class OutcomeExchange:
     """Queries the voters about this node's exceptions, and responds to their queries. ``wake`` requests a turn.
 
-    ``is_witness`` is false for a node without a state machine, whose successes mean nothing.
+    ``is_witness`` is false for a node without a state machine, whose successes mean nothing. ``send`` sends a query.
+    It is None if the transport cannot, and every exception is then unconfirmed.
 
     Attributes:
-        send: Sends a query. None if the transport cannot, and every exception is then unconfirmed.
         surveyed: The last entry that a voter had applied when the survey ended, or None before that.
     """
 
-    def __init__(self, core: RaftCore, timeout: float, *, is_witness: bool, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, core: RaftCore, timeout: float, *, is_witness: bool, wake: Callable[[], None], send: SendQuery | None
+    ) -> None:
         self.timeout = timeout
         self.history = OutcomeHistory(core.id)
-        self.send: Callable[[OutcomeQuery, OutcomeExchange], None] | None = None
+        self.send = send
         self.surveyed: int | None = None
         self._core = core
         self._has_started_empty = not core.log.last_index

@@ -181,6 +181,14 @@ class Bootstrap:
         """The peers that have sent nothing since the pre-vote before the current one."""
         self._unheard: frozenset[str] = frozenset()  # since the current pre-vote
 
+    def hold(self) -> None:
+        """Found no group before :meth:`release`."""
+        self.is_held = True
+
+    def release(self) -> None:
+        """End the wait for the check outside Raft."""
+        self.is_held = False
+
     def expect(self, peers: Set[str]) -> None:
         """Record that ``peers`` were sent a pre-vote request."""
         self.silent, self._unheard = self._unheard, frozenset(peers)

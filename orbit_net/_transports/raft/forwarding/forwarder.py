@@ -71,7 +71,8 @@ class Forwarder:
         self._send: Callable[[ForwardRequest, Forwarder], None] | None = getattr(transport, "_forward_to_leader", None)
         # Not from the node's Random: with a fixed seed, a restarted node would get the responses of its last run.
         session = int.from_bytes(os.urandom(8))
-        self._core = driver.waiters.forwarded = ForwardingCore(driver.core, config, session)
+        self._core = ForwardingCore(driver.core, config, session)
+        driver.waiters.forwarded = self._core  # a cycle: it reads the driver's log, and learns what that applies
         self._is_flush_due = False
 
     async def propose(self, command: bytes, timeout: float) -> Applied:

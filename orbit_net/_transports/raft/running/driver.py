@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.feature_settings import RaftConfig
     from orbit_net._transports.group.evaluator import Evaluator
     from orbit_net._transports.group.machine_check import MachineCheck
+    from orbit_net._transports.raft.applying.outcome_exchange import SendQuery
     from orbit_net._transports.raft.core.log import EntryId
     from orbit_net._transports.raft.core.membership import Membership
     from orbit_net._transports.raft.core.messages import Context, Message, Ready
@@ -88,6 +89,7 @@ class Driver:
         record: OutcomeRecord | None,
         initial_state: Iterable[bytes],
         send: Callable[[Message], None],
+        query_outcome: SendQuery | None,
         changed: Callable[[], None],
     ) -> None:
         self.core = core
@@ -101,7 +103,9 @@ class Driver:
         self._machine = state_machine
         self._writer = StorageWriter(storage, wrote=self._ask_turn)
         has_machine = not isinstance(state_machine, NoStateMachine)
-        self.outcomes = OutcomeExchange(core, max(config.election_timeout), is_witness=has_machine, wake=self._ask_turn)
+        self.outcomes = OutcomeExchange(
+            core, max(config.election_timeout), is_witness=has_machine, wake=self._ask_turn, send=query_outcome
+        )
         if record is not None:
             self.outcomes.history.load(record)
         self.recorder = OutcomeRecorder(self.outcomes.history, core.log, storage, self._writer, is_enabled=has_machine)

@@ -115,6 +115,7 @@ class Agreement:
         self._asking_expected = anyio.Lock()
         self._wake_up = anyio.Event()
         self._progress = Signal()
+        # A cycle: the agreement makes the claims that its service stores.
         service.on_peer_start = self._on_peer_start
         service.own_objection = placement.settled_refusal
 

@@ -135,7 +135,7 @@ class CoordinatorEngine(Openable):
         )
         self.route = Route(sender)
         self._dispatcher = Dispatcher(self.route, self.driver, self.config)
-        self._core.dispatcher = self._dispatcher
+        self._core.dispatcher = self._dispatcher  # a cycle: it needs the driver of that core
         self.group = None if actors is None else GroupDecisions(actors, self._core, self.driver)
         self.replicated_types: Collection[str] = () if actors is None else actors.types
         self.submitted = 0
