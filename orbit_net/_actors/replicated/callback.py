@@ -34,10 +34,12 @@ class CallbackService(OrbitConnectionService):
     def _is_class(self, actor_type: str) -> bool:
         if len(actor_type) > MAX_ID:
             return False
-        if (row := self._schema_rows.get(actor_type)) is None:
-            row = self._schema_rows[actor_type] = RECORD + SCHEMAS + id_of(AddressableReference(actor_type, NoKey()))
+        row = self._schema_rows.get(actor_type)
+        if row is None:
+            row = RECORD + SCHEMAS + id_of(AddressableReference(actor_type, NoKey()))
+            self._schema_rows[actor_type] = row
         table = self._raft.system.table
-        if row not in table:
+        if row not in table:  # hot path: no class has ever had this name
             return False
         voters = self._raft.started().core.log.membership.voters
         return any(actor_type in read_own_json(table.get(CODE + voter, "{}")) for voter in voters)

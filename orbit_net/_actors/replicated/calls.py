@@ -149,6 +149,7 @@ class Calls:
                 row = own_row if held is None else held.row
                 if call.waiter and self._holds.leads_to(row, call.waiter):
                     return refusal(_CYCLE, DEADLOCK)
+                # The held actor's own calls keep their order, in a line that its later calls join.
                 name = reference if member and row == own_row else row
                 with self._holds.waiting(call.waiter, row), self._place_in(name, number) as line:
                     line.is_blocked |= held is not None
@@ -219,6 +220,7 @@ class Calls:
         ).encoded()
         key = self._keys.key_of(invocation, header) if header.key else None
         now = current_backend().clock
+        # A client with further nodes had better try one of them than wait for this node's leader.
         send_by = min(call.deadline, now() + call.patience)
         deadline = min(call.deadline, send_by + call.patience)
         while True:
@@ -226,7 +228,7 @@ class Calls:
                 if not self._group.is_usable:
                     await self._group.wait_usable(max(0.0, send_by - now()))
                 outcome = await self._group.submit(request, key, deadline - now(), send_by, resends=1)
-            except OutcomeUnknown:
+            except OutcomeUnknown:  # it may have run, so only the caller's lane or key makes a repetition safe
                 raise
             except ResentTooOften:
                 return refusal(_BLOCKING, SAVE_FAILED)
@@ -235,7 +237,8 @@ class Calls:
             except RaftError as error:  # the node has stopped
                 raise Overloaded(f"{reference}.{invocation.method} was not run: {error}") from error
             else:
-                if (result := self._result_of(outcome)) is not None:
+                result = self._result_of(outcome)
+                if result is not None:
                     return result
                 obstacle = "the Raft leader is starting, or lacks the code for it"
             if now() + _PAUSE >= send_by:

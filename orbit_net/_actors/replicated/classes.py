@@ -30,7 +30,9 @@ def classes_of(actors: Any, other_types: Collection[str]) -> dict[str, ActorClas
 
 
 def _checked(actor_class: type, name: str, factory: Any) -> ActorClass:
-    checked = ActorClass(actor_class, name, factory) if is_typed(actor_class) else None
+    checked = None
+    if is_typed(actor_class):
+        checked = ActorClass(actor_class, name, factory)
     if checked is None or not checked.definition.stateful:
         raise ConfigurationError(
             f"{name} has no state for the Raft group to store: declare it as 'class {name}(Actor[State])', serve it "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._actors.classes.records.document import Document, expecting_document, parse_record, read_document
 from orbit_net._actors.classes.records.reminders import CLOCK_STEP
@@ -26,19 +26,24 @@ class NewerSchema(Exception):
         self.version = version
 
 
+class _Cached(NamedTuple):
+    text: str
+    document: Document
+
+
 class Documents:
     """Caches the documents of recent texts, since checking a text costs as much as the rest of a call."""
 
     def __init__(self) -> None:
-        self._small: BoundedDict[str, tuple[str, Document]] = BoundedDict(16_384)
-        self._large: BoundedDict[str, tuple[str, Document]] = BoundedDict(32)
+        self._small: BoundedDict[str, _Cached] = BoundedDict(16_384)
+        self._large: BoundedDict[str, _Cached] = BoundedDict(32)
 
     def clear(self) -> None:
         """Discard the cache, because a definition has changed."""
         self._small.clear()
         self._large.clear()
 
-    def _cache_for(self, text: str) -> BoundedDict[str, tuple[str, Document]]:
+    def _cache_for(self, text: str) -> BoundedDict[str, _Cached]:
         return self._small if len(text) <= _SMALL else self._large
 
     def read(self, row: str, text: str | None, definition: ActorDefinition) -> Document:
@@ -46,15 +51,16 @@ class Documents:
         if text is None:
             return EMPTY
         cached = self._cache_for(text).get(row)
-        if cached is not None and cached[0] == text:
-            return cached[1]
+        if cached is not None and cached.text == text:  # the text tells, since an uncommitted write may be lost
+            return cached.document
         stored = parse_record(text.encode())
         with expecting_document():
             version = int(stored["schema"])
+        # Reminders without a state need no conversion, so any version can read them.
         if version > definition.version and stored.get("state") is not None:
             raise NewerSchema(version)
         document = read_document(stored, definition)
-        self._cache_for(text)[row] = text, document
+        self._cache_for(text)[row] = _Cached(text, document)
         return document
 
     def writes(
@@ -64,8 +70,9 @@ class Documents:
         text = None
         if after.state is not None or after.reminders:
             text = after.text(definition.version)
-            self._cache_for(text)[row] = text, after
+            self._cache_for(text)[row] = _Cached(text, after)
         writes = {row: text}
+        # The removal comes first: the actor's new entry in the reminder index may have the same name.
         if before.reminders and before.due is not None:
             writes[due_row(before.due, row.removeprefix(RECORD))] = None
         if after.reminders and after.due is not None:

@@ -36,4 +36,7 @@ class DueReminder(NamedTuple):
 def first_due(document: Document, now: int) -> DueReminder | None:
     """Return the earliest reminder of a document whose schedule is corrected, if it is due."""
     due = due_reminder(document, now)
-    return None if due is None else DueReminder(document, *due, now)
+    if due is None:
+        return None
+    name, reminder = due
+    return DueReminder(document, name, reminder, now)

@@ -92,7 +92,8 @@ class GroupActors:
         check_open: Callable[[], object],
         timing: Timing,
     ) -> None:
-        node, group = states.view.node, states.group
+        node = states.view.node
+        group = states.group
         self.classes = classes
         self.clock = timing.clock
         self.documents = Documents()
@@ -167,7 +168,8 @@ class GroupActors:
                 await self._lead_term(self._node.get_current_term())
 
     async def _lead_term(self, term: int) -> None:
-        node, timing = self._node, self._timing
+        node = self._node
+        timing = self._timing
 
         def is_leader() -> bool:
             return node.is_leader() and node.get_current_term() == term
@@ -229,10 +231,13 @@ class GroupActors:
 
     async def _sweep_lanes(self) -> None:
         """Remove the rows of the lanes that have been idle for a day, as those of a client that has ended."""
-        table, before, old = self._group.table, self._group.key_time() - DEFAULT_TTL, []
+        table = self._group.table
+        before = self._group.key_time() - DEFAULT_TTL
+        old: list[tuple[str, int]] = []
 
         def note(row: str) -> None:
-            if (text := table.get(row)) is not None and LaneRow(*read_own_json(text)).key_time < before:
+            text = table.get(row)  # entries are applied between the slices
+            if text is not None and LaneRow(*read_own_json(text)).key_time < before:
                 old.append((row, version_of(text)))
 
         await for_each(await self._view.keys(LANE), note)

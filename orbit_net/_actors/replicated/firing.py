@@ -106,7 +106,8 @@ class Firing:
     async def fire(self, actor: str) -> float:
         """Fire a reminder if one is due, and return the seconds before the actor's next. Raises :class:`OrbitError`."""
         reference = reference_of(actor)
-        if (actor_class := self._engine.classes.get(reference.addressable_type)) is None:
+        actor_class = self._engine.classes.get(reference.addressable_type)
+        if actor_class is None:
             return self._hand_over(Lack(reference.addressable_type, ""))
         stored = self._load(actor_class, reference)
         if isinstance(stored, Lack):
@@ -119,6 +120,7 @@ class Firing:
             return 0.0
         lack = Lack(actor_class.name, due.reminder.method)
         is_lacking = not hasattr(actor_class.definition.actor_class, lack.method)
+        # If no voter has the method, the attempt runs and fails, which stores that reason with the reminder.
         if is_lacking and self._voters.why_nowhere(lack, is_reminder=True) is None:
             return await self._wait_for_code(stored, due)
         return await self._hold_and_fire(actor_class, reference)
@@ -207,12 +209,14 @@ class Firing:
     async def _fire_held(self, actor_class: ActorClass, reference: AddressableReference) -> _Stored | None:
         """Run the due reminder. Return the actor as it is stored again, if that reminder must run in one step."""
         stored = self._load(actor_class, reference)
-        if isinstance(stored, Lack) or (due := stored.due) is None:
+        if isinstance(stored, Lack) or stored.due is None:
             return None
+        due = stored.due
+        # A call may have replaced the reminder before the hold began.
         if is_transactional(actor_class, due.reminder.method) or self._is_suspended(reference, due):
             return None
         begun = await self._replace(stored, due.failed(_UNFINISHED, due.now))
-        if not self._is_leader():
+        if not self._is_leader():  # a later leader has committed that write, and this node's hold means nothing
             return None
         step = WaitingStep(self._engine, self._group.table.get)
         failure = await step.attempt(actor_class, reference, begun.document, due, self._timeout)

@@ -41,11 +41,12 @@ class Holds:
     @contextmanager
     def holding(self, row: str) -> Iterator[Hold]:
         """Hold an actor."""
-        hold = self.rows[row] = Hold()
+        hold = Hold()
+        self.rows[row] = hold
         try:
             yield hold
         finally:
-            if self.rows.get(row) is hold:
+            if self.rows.get(row) is hold:  # after a new term, the actor may have another
                 del self.rows[row]
 
     def clear(self) -> None:
@@ -66,9 +67,11 @@ class Holds:
 
     def leads_to(self, row: str, waiter: str) -> bool:
         """Return whether the reminder that holds ``row`` is that of ``waiter``, or waits for it."""
-        left, seen = [row], set()
+        left = [row]
+        seen = set()
         while left:
-            if (row := left.pop()) == waiter:
+            row = left.pop()
+            if row == waiter:
                 return True
             if row not in seen and row in self.rows:
                 seen.add(row)
@@ -107,7 +110,8 @@ class Line:
     async def wait_first(self, number: int) -> None:
         """Wait until no earlier call is in the line."""
         while self.numbers[0] != number:
-            turn = self._turns[number] = anyio.Event()
+            turn = anyio.Event()  # a new one, since an earlier call may have entered after this one was woken
+            self._turns[number] = turn
             await turn.wait()
 
     def leave(self, number: int) -> None:

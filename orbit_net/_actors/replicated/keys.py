@@ -32,7 +32,7 @@ class CallKeys:
         """Return the key of a call that has one. Raises :class:`Overloaded` if only another voter can compute it."""
         name = f"{ACTOR_KEYS}{id_of(invocation.reference)} {header.key}"  # no ID has a space
         found = self._fingerprint(invocation, header)
-        if found is None:
+        if found is None:  # the call will fail, and so leave the key unused
             return IdempotencyKey(name, "", DEFAULT_TTL)
         if not found.digests:  # the arguments have only one form
             return IdempotencyKey(name, found.canonical, DEFAULT_TTL)
@@ -48,9 +48,11 @@ class CallKeys:
         try:
             actor_class = self._classes[actor_type]
             sent: Any = tagged(*actor_class.bind(invocation), header.tags)
-            method, unknown = actor_class.definition.method(invocation.method), UnknownFields()
+            method = actor_class.definition.method(invocation.method)
+            unknown = UnknownFields()
             arguments = visiting(unknown, method.decode, *sent)
-            return Fingerprint(method, sent, arguments, unknown if unknown.keeps_unknown() else None, header.origin)
+            kept = unknown if unknown.keeps_unknown() else None
+            return Fingerprint(method, sent, arguments, kept, header.origin)
         except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
             if self._voters.has_other_code(actor_type):
                 text = (

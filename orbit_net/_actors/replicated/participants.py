@@ -60,23 +60,31 @@ class ParticipantRows:
     async def list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[list[Listed], str]:
         """Return a page in the order of the keys' texts, and the next ``after``."""
         await self.catch_up(actor_type)
-        start, last = state_row(actor_type, prefix), actor_of(after) if after else None
-        rows = await self._view.between(
-            start if last is None else max(start, row_of(last) + "\0"), end_of(start), limit
-        )
+        first = state_row(actor_type, prefix)
+        start = first
+        last = actor_of(after) if after else None
+        if last is not None:
+            start = max(first, row_of(last) + "\0")
+        rows = await self._view.between(start, end_of(first), limit)
         table = self._view.table
         found = [Listed(self.id_in(row), version_of(table[row]), len(table[row].encode()), None) for row in rows]
-        return found, found[-1].actor if len(found) == limit else ""
+        if len(found) < limit:
+            return found, ""
+        return found, found[-1].actor
 
     async def load(self, reference: AddressableReference) -> Record | None:
         """Return an actor's record, or None if it is in its initial state."""
         await self.catch_up(reference.addressable_type)
         text = self._view.table.get(row_of(reference))
-        return None if text is None else Record(id_of(reference), version_of(text), 0, self.record_text(text).encode())
+        if text is None:
+            return None
+        return Record(id_of(reference), version_of(text), 0, self.record_text(text).encode())
 
     async def repair(self, reference: AddressableReference, repair: Repair) -> int:
         """Put or delete a state, and return its new version. Raises :class:`GRPCError` too."""
-        unchanged, row, text = f"{id_of(reference)} was not changed", row_of(reference), None
+        unchanged = f"{id_of(reference)} was not changed"
+        row = row_of(reference)
+        text = None
         record = await self.load(reference)
         if repair.action == "put":
             try:
@@ -87,8 +95,9 @@ class ParticipantRows:
             raise GRPCError(Status.NOT_FOUND, f"{unchanged}: a participant has no reminders")
         elif record is None:
             raise GRPCError(Status.NOT_FOUND, f"{unchanged}: it has no stored state")
+        versions = {} if repair.if_version is None else {row: repair.if_version}
         try:
-            await self._store.swap({} if repair.if_version is None else {row: repair.if_version}, {row: text})
+            await self._store.swap(versions, {row: text})
         except Conflict:
             raise GRPCError(Status.ABORTED, f"{unchanged}: it does not have version {repair.if_version}") from None
         except CommitUnknown as error:

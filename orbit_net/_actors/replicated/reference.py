@@ -87,11 +87,14 @@ class OwnSender:
 
     async def _submit(self, invocation: Invocation, header: Header, timeout: Timeout, waiter: str) -> str:
         self._check_open()
-        if not header.key and is_repeatable():
+        if not header.key and is_repeatable():  # a transaction's function may run again, and would repeat the call
             raise repeated_write("call an actor")
         now = current_backend().clock
-        deadline = min(now() + (_TIMEOUT if timeout is None else timeout_of(timeout)), binding_deadline() or inf)
-        report = None if observed.actors is None else InvocationReport(observed.actors, "server", invocation)
+        seconds = _TIMEOUT if timeout is None else timeout_of(timeout)
+        deadline = min(now() + seconds, binding_deadline() or inf)
+        report = None
+        if observed.actors is not None:
+            report = InvocationReport(observed.actors, "server", invocation)
         result: Any = None
         try:
             result = await self._calls.run(Call(invocation, header, deadline, inf, waiter))
@@ -116,7 +119,8 @@ class GroupRef(TypedRef):
         tags = ""
         if signature is not None:
             turn = calling.get()
-            given, tags = self._encoded(method, given, turn if isinstance(turn, GroupTurn) else None)
+            own_turn = turn if isinstance(turn, GroupTurn) else None
+            given, tags = self._encoded(method, given, own_turn)
         invocation = new_invocation(Invocation, self.reference, method, arguments_text(method, given), signature)
         header = Header(key=self._key, tags=tags) if self._key or tags else NO_HEADER
         return self._node.send(invocation, header, self.timeout)

@@ -83,11 +83,13 @@ class Reminders:
         subscribed = self._view.subscribe(self, DUE, is_prefix=True)
         try:
             while True:
-                self._is_changed, started = False, anyio.current_time()
+                self._is_changed = False  # before the pass, so that a change during it causes another
+                started = anyio.current_time()
                 self._resting = {actor: until for actor, until in self._resting.items() if until > started}
                 await self._correct_schedules()
                 now = self._now()
                 await self._start_each(None, now, lambda entry: entry.actor not in self._resting)
+                # Each pass steps over the resting actors again, so many of them need a longer gap.
                 await anyio.sleep(_GAP + len(self._resting) / 50_000)
                 await self._wait(now)
         finally:
@@ -105,14 +107,16 @@ class Reminders:
     async def _wait(self, read_until: int) -> None:
         later = await self._store.due(_NEVER, after=Due(read_until + 1, ""), limit=1)
         delay = min([self._interval, *(each.due / 1_000 - self._clock() for each in later)])
-        with anyio.CancelScope(deadline=min(anyio.current_time() + delay, min(self._resting.values(), default=inf))):
+        rested_at = min(self._resting.values(), default=inf)
+        with anyio.CancelScope(deadline=min(anyio.current_time() + delay, rested_at)):
             while not self._is_changed:
                 await self._changed.wait()
 
     async def _start(self, actor: str) -> None:
         while len(self._running) >= _MAX_FIRING:
             await self._freed.wait()
-        scope = self._running[actor] = anyio.CancelScope()
+        scope = anyio.CancelScope()
+        self._running[actor] = scope
         self._tasks.context.copy().run(self._tasks.start_soon, self._fire, actor, scope)
 
     async def _fire(self, actor: str, scope: anyio.CancelScope) -> None:
@@ -133,7 +137,8 @@ class Reminders:
 
     async def _correct_schedules(self) -> None:
         """Reschedule the reminders that a clock has scheduled which was ahead, and then set the mark back."""
-        table, now = self._view.table, self._now()
+        table = self._view.table
+        now = self._now()
         mark = table.get(CLOCK)
         if mark is None or int(mark) <= now + CLOCK_STEP:
             return

@@ -66,7 +66,9 @@ class ActorService(CallbackService):
             received.answer(None)
             return
         audience = observed.actors
-        report = None if audience is None else start_report(audience, invocation, is_link=received.session.is_link)
+        report = None
+        if audience is not None:
+            report = start_report(audience, invocation, is_link=received.session.is_link)
         content: Content | None = None
         try:
             content = await self._response(invocation, received)
@@ -77,9 +79,11 @@ class ActorService(CallbackService):
 
     async def _response(self, invocation: Invocation, received: Received) -> Content:
         try:
-            text = invocation.header if isinstance(invocation, DurableInvocation) else ""
-            header = read_header(text) if text else NO_HEADER
-            invocation = unwrapped(invocation) if invocation.wrapped else invocation
+            header = NO_HEADER
+            if isinstance(invocation, DurableInvocation) and invocation.header:
+                header = read_header(invocation.header)
+            if invocation.wrapped:
+                invocation = unwrapped(invocation)
         except ValueError as error:
             return refusal(f"invalid header of the invocation: {error}")
         except InvocationFailed as error:
@@ -89,7 +93,8 @@ class ActorService(CallbackService):
         now = received.session.now()
         if now >= received.until:
             return Failure("the caller's deadline expired before the method started")
-        patience = _PATIENCE * self._raft.config.election_timeout[1] if header.slot else inf
+        is_retried = bool(header.slot)  # only a proxy has lanes; Orbit-RS and the command line send a call once
+        patience = _PATIENCE * self._raft.config.election_timeout[1] if is_retried else inf
         deadline = now + _TIMEOUT if received.until == inf else received.until
         call = Call(invocation, header, deadline, patience)
         call.while_held = received.session.parking
@@ -98,5 +103,8 @@ class ActorService(CallbackService):
         except Overloaded as error:
             return Failure(str(error))
         except OutcomeUnknown as error:
-            return refusal(f"the call may have been applied: {error}", LOST if header.slot else TIMED_OUT)
-        return InvocationValue(result) if isinstance(result, str) else result
+            platform = LOST if is_retried else TIMED_OUT
+            return refusal(f"the call may have been applied: {error}", platform)
+        if isinstance(result, str):
+            return InvocationValue(result)
+        return result

@@ -80,10 +80,11 @@ class GroupStateKeeper:
         if (participants := self._states.participants(name)) is not None:
             with reading():
                 return Outcome(Status.OK.name, version=await participants.repair(reference, repair))
-        known = None if self._actors is None or not self._actors.is_admitted else self._actors.classes.get(name)
-        return await apply(
-            self._states.store, id_of(reference), repair, None if known is None else known.definition, None
-        )
+        definition = None
+        # A class that is not admitted may not fit the stored states, and must not judge a repair.
+        if self._actors is not None and self._actors.is_admitted and name in self._actors.classes:
+            definition = self._actors.classes[name].definition
+        return await apply(self._states.store, id_of(reference), repair, definition, None)
 
 
 class GroupStateService(StateService):
@@ -108,7 +109,9 @@ class GroupStateService(StateService):
 
     async def _load(self, reference: AddressableReference) -> Record | None:
         participants = self._states.participants(reference.addressable_type)
-        return await (super()._load(reference) if participants is None else participants.load(reference))
+        if participants is None:
+            return await super()._load(reference)
+        return await participants.load(reference)
 
     async def _is_known(self, actor_type: str) -> bool:
         return self._states.participants(actor_type) is not None or await super()._is_known(actor_type)
@@ -119,9 +122,11 @@ class GroupStateService(StateService):
         if not request.type:
             raise GRPCError(Status.INVALID_ARGUMENT, "the request has no actor type")
         try:
-            states = self._states
-            pages = await (states.watch if request.watch else states.scan)(request.type, request.prefix)
-            source = _Followed(pages, states) if request.watch else pages
+            source: Pages
+            if request.watch:
+                source = _Followed(await self._states.watch(request.type, request.prefix), self._states)
+            else:
+                source = await self._states.scan(request.type, request.prefix)
             while True:
                 rows, is_current = await source.next_page()
                 sent = [StateRow(id=actor, record=text or "") for actor, text in rows]

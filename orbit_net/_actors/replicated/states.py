@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
 import anyio
@@ -70,6 +70,14 @@ class _ClassRows:
         return write_unicode_json(record)
 
 
+class _Selection(NamedTuple):
+    """The rows of a type, which begin with ``start``. ``alone`` is the row of its actor without a key, if selected."""
+
+    form: Rows
+    start: str
+    alone: str = ""
+
+
 class Scan:
     """The pages of ``rows``, which had ``texts`` at one instant."""
 
@@ -85,12 +93,15 @@ class Scan:
         page: list[Row] = []
         size = 0
         while self._next < len(self.rows) and len(page) < _PAGE_ROWS and size < _PAGE_TEXT:
-            row, text = self.rows[self._next], self._texts[self._next]
+            row = self.rows[self._next]
+            text = self._texts[self._next]
             page.append((self._form.id_in(row), self._form.record_text(text)))
             size += len(row) + len(text)
             self._next += 1
-        if self._next == len(self.rows):
-            self.rows, self._texts, self._next = [], [], 0
+        if self._next == len(self.rows):  # a reader need not close its scan, so release the rows now
+            self.rows = []
+            self._texts = []
+            self._next = 0
         return page, not self.rows
 
 
@@ -106,7 +117,8 @@ class Changes:
 
     async def next_page(self) -> Page:
         """Wait for changes. Return them, and whether each row that existed at the start has been returned by now."""
-        pace, size = Pace(), 0
+        pace = Pace()
+        size = 0
         await pace.pause()
         while len(self._page) < _PAGE_ROWS and size < _PAGE_TEXT:
             change = await self._watch.next_change(pace, waits=self._is_current and not self._page)
@@ -117,7 +129,8 @@ class Changes:
             if self._selected(row):
                 self._page.append((self._form.id_in(row), text and self._form.record_text(text)))
                 size += len(row) + len(text or "")
-        page, self._page = self._page, []
+        page = self._page
+        self._page = []
         return page, self._is_current
 
 
@@ -159,16 +172,19 @@ class GroupStates:
             return await participants.list(actor_type, prefix, after, limit)
         return await list_actors(self.store, actor_type, prefix, after, limit)
 
-    async def _selection(self, actor_type: str, prefix: str) -> tuple[Rows, str, str]:
-        """Catch up. Return the form of a type's rows, their start, and the row of the actor without a key, if any."""
+    async def _selection(self, actor_type: str, prefix: str) -> _Selection:
+        """Catch up, and return the rows whose keys start with ``prefix``."""
         if (participants := self.participants(actor_type)) is not None:
             await participants.catch_up(actor_type)
-            return participants, participants.prefix_of(actor_type, prefix), ""
+            return _Selection(participants, participants.prefix_of(actor_type, prefix))
         alone = id_of(AddressableReference(actor_type, NoKey()))
         if await self.store.load(SCHEMAS + alone) is None:
             await self._wait_for_class(actor_type, RECORD + SCHEMAS + alone)
         form = _ClassRows()
-        return form, form.prefix_of(actor_type, prefix), "" if prefix else RECORD + alone
+        start = form.prefix_of(actor_type, prefix)
+        if prefix:
+            return _Selection(form, start)
+        return _Selection(form, start, RECORD + alone)
 
     async def _wait_for_class(self, actor_type: str, schema_row: str) -> None:
         """Wait until this node has recorded a class that is new to the group. Raises if it has no such class."""
@@ -191,7 +207,8 @@ class GroupStates:
         if sum(len(each.rows) for each in self._scans) + len(rows) > _COPIES * len(self.view.table) + _SPARE_ROWS:
             raise Overloaded("the node has too many open scans: try again when their readers have finished")
         texts = list[str]()
-        self._scans.add(scan := Scan(form, rows, texts))
+        scan = Scan(form, rows, texts)
+        self._scans.add(scan)  # before the wait, so that concurrent scans count it
         texts += await self.view.at_one_instant(rows, alone or start)
         return scan
 
@@ -205,7 +222,8 @@ class GroupStates:
 
     def key_iterator(self, actor_type: type | str, prefix: str) -> KeyIterator:
         """Return the result of ``keys()``."""
-        return KeyIterator(self._list_ids, actor_type if isinstance(actor_type, str) else name_of(actor_type), prefix)
+        name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
+        return KeyIterator(self._list_ids, name, prefix)
 
     async def _list_ids(self, actor_type: str, prefix: str, after: str) -> tuple[list[str], str]:
         found, after = await self.page(actor_type, prefix, after)

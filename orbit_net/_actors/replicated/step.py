@@ -160,8 +160,7 @@ class Step:
         writes: dict[str, str | None] = {}
         for row, (before, after, actor_class) in self._documents.items():
             writes.update(self._engine.documents.writes(row, before, after, actor_class.definition, self._read))
-            if (text := writes[row]) and 4 * len(text) > MAX_STATE and (size := len(text.encode())) > MAX_STATE:
-                raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
+            _check_size(writes[row] or "")
             self._engine.schemas.written.add(actor_class.name)
         return writes
 
@@ -187,12 +186,14 @@ class Step:
         if isinstance(result, str):
             return result
         error = exception_for(invocation, result)
+        # The caller may catch the error, but its transaction has lost a part.
         self._failure = self._failure or f"the transaction was aborted: the call of {reference} failed: {error}"
         raise error
 
     async def run(self, invocation: Invocation, tags: str) -> str | InvocationFailure:
         """Run a turn, and return its result as JSON or its failure."""
-        reference, name = invocation.reference, invocation.method
+        reference = invocation.reference
+        name = invocation.method
         actor_class = self._engine.classes.get(reference.addressable_type)
         if actor_class is None or name not in actor_class.public_methods:
             self.lack = self.lack or Lack(reference.addressable_type, name)
@@ -200,16 +201,19 @@ class Step:
         is_reentrant = name in actor_class.reentrant
         if not is_reentrant and any(turn.reference == reference for turn in self._turns):
             return refusal(comes_back(reference))
-        if (former := former_id(reference)) is not None and self._read(RECORD + former) is not None:
+        former = former_id(reference)
+        if former is not None and self._read(RECORD + former) is not None:
             return refusal(stored_under_former_id(former))
         row = RECORD + id_of(reference)
         before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
         if isinstance(before, InvocationFailure):
             return before
-        turn = GroupTurn(_Instance(self._engine, self._clock, actor_class, reference), before, self)
-        turn.is_reentrant = is_reentrant
+        turn = GroupTurn(
+            _Instance(self._engine, self._clock, actor_class, reference), before, self, is_reentrant=is_reentrant
+        )
         arguments = partial(_arguments, actor_class, invocation, tags)
-        result, after = await self._turn(turn, actor_class, name, arguments, _WITH_TAGS if tags else NO_HEADER)
+        header = _WITH_TAGS if tags else NO_HEADER
+        result, after = await self._turn(turn, actor_class, name, arguments, header)
         if isinstance(result, str) and (after.state is not before.state or after.reminders != before.reminders):
             if is_reentrant:
                 return refusal(f"nothing was saved: {name} is @reentrant, so it must not change state or reminders")
@@ -241,8 +245,8 @@ class Step:
         """Return an actor's document, with this step's changes unless it is for a re-entrant method."""
         if not is_reentrant:
             if row in self._documents:
-                return self._documents[row][1]
-            if row in self._engine.holds.rows and not self.may_wait:
+                return self._documents[row].after
+            if row in self._engine.holds.rows and not self.may_wait:  # a step that may wait is the holder's own
                 self._engine.holds.rows[row].has_turned_away = True
                 self.held = self.held or row
                 return refusal("its reminder is running")
@@ -279,7 +283,7 @@ class Step:
             made = tuple(vars(actor))
             value = await getattr(actor, name)(*placed, **named)
             has_returned = True
-            if len(vars(actor)) != len(made):
+            if len(vars(actor)) != len(made):  # hot path: most methods add no attribute
                 turn.check_attributes(actor, made)
             definition = actor_class.definition
             result = result_text(definition, definition.method(name), value, header, turn.unknown)
@@ -291,6 +295,7 @@ class Step:
                 raise
             if turn.broken_rule:
                 return refusal(turn.broken_rule), document
+            # An abandoned turn and a void step fail for a cause that is reported elsewhere.
             if self._logs_errors and not (is_declared(error) or turn.over or self.is_void):
                 cause = error.raised if isinstance(error, Mismatch) else None
                 _log.error("actor method %s.%s failed", reference, name, exc_info=cause or error)
@@ -302,9 +307,18 @@ class Step:
             turn.end()
         if turn.broken_rule:
             return refusal(turn.broken_rule), document
-        if reason := turn.aborted or self._failure:
+        reason = turn.aborted or self._failure
+        if reason:
             return refusal(reason, ABORTED), document
         return result, document
+
+
+def _check_size(text: str) -> None:
+    if 4 * len(text) <= MAX_STATE:  # a character has at most four bytes, so most texts need no encoding
+        return
+    size = len(text.encode())
+    if size > MAX_STATE:
+        raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
 
 
 def _check_may_begin(caller: GroupTurn, callee: AddressableReference) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio.lowlevel
 
@@ -34,14 +34,28 @@ def record_in(row: str, text: str | None) -> Record | None:
     if text is None:
         return None
     actor = row.removeprefix(RECORD)
-    return Record(actor, version_of(text), 0, text.encode(), _schedule(text)[0] if is_actor(actor) else None)
+    due = _schedule(text).due if is_actor(actor) else None
+    return Record(actor, version_of(text), 0, text.encode(), due)
 
 
-def _schedule(text: str) -> tuple[int | None, int]:
-    """Return the time of a record's first reminder, and the last time from which one was scheduled."""
-    reminders = read_own_json(text).get("reminders", {}).values() if REMINDERS in text else ()
-    due = min((each["due"] if each["retry"] is None else each["retry"] for each in reminders), default=None)
-    return due, max((each.get("since") or 0 for each in reminders), default=0)
+class _Schedule(NamedTuple):
+    """The time of a record's first reminder, and the last time from which one was scheduled."""
+
+    due: int | None = None
+    since: int = 0
+
+
+def _schedule(text: str) -> _Schedule:
+    if REMINDERS not in text:
+        return _Schedule()
+    reminders = read_own_json(text).get("reminders", {}).values()
+    due = min(map(_next_attempt, reminders), default=None)
+    return _Schedule(due, max((each.get("since") or 0 for each in reminders), default=0))
+
+
+def _next_attempt(reminder: Mapping[str, Any]) -> int:
+    time: int = reminder["due"] if reminder["retry"] is None else reminder["retry"]
+    return time
 
 
 class TableStore:
@@ -67,14 +81,15 @@ class TableStore:
         """Check all versions and apply all writes. A tombstone removes its row."""
         rows: dict[str, str | None] = {}
         for actor, _, _, data, due, previous_due in writes:
-            if data is None:
+            if data is None:  # only its version is checked
                 continue
             text = data.decode()
-            rows[RECORD + actor] = None if is_actor(actor) and is_tombstone(Record(actor, 1, 0, data, due)) else text
+            is_deleted = is_actor(actor) and is_tombstone(Record(actor, 1, 0, data, due))
+            rows[RECORD + actor] = None if is_deleted else text
             if previous_due is not None:
                 rows[due_row(previous_due, actor)] = None
             if due is not None:
-                rows[due_row(due, actor)] = str(_schedule(text)[1])
+                rows[due_row(due, actor)] = str(_schedule(text).since)
         await self.swap({RECORD + each.actor: each.version for each in writes}, rows)
         return [each.version if each.data is None else version_of(rows[RECORD + each.actor]) for each in writes]
 

@@ -29,11 +29,11 @@ class GroupTurn(Turn):
 
     __slots__ = ("broken_rule", "is_atomic", "is_reentrant", "step")
 
-    def __init__(self, owner: Owner, document: Document, step: Step) -> None:
+    def __init__(self, owner: Owner, document: Document, step: Step, *, is_reentrant: bool = False) -> None:
         super().__init__(owner, document)
         self.step = step
         self.is_atomic = False
-        self.is_reentrant = False
+        self.is_reentrant = is_reentrant
         self.broken_rule = ""
 
     def refuse(self, rule: str) -> InvocationFailed:

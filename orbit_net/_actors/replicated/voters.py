@@ -66,10 +66,12 @@ class VoterCode:
 
     def of_type(self, actor_type: str) -> dict[str, Code]:
         """Return the code of a class, by each voter that has it."""
-        table, found = self._node.system.table, {}
+        table = self._node.system.table
+        found = {}
         for voter in sorted(self._node.started().core.log.membership.voters):
             code = read_own_json(table.get(CODE + voter, "{}"))
             if actor_type in code:
+                # A later release may store further fields.
                 found[voter] = Code(*code[actor_type][: len(Code._fields)])
         return found
 
@@ -87,7 +89,8 @@ class VoterCode:
             for voter, code in codes.items()
             if lack.method in code.public or (is_reminder and lack.method in ("", *code.private))
         }
-        if able := [voter for voter, code in with_method.items() if code.version >= lack.version]:
+        able = [voter for voter, code in with_method.items() if code.version >= lack.version]
+        if able:
             others = [voter for voter in able if voter != self._node.started().core.leader]
             self._transfer(others, f"{lack.actor_type}.{lack.method}".rstrip("."))
             return None
@@ -103,6 +106,7 @@ class VoterCode:
         if voters and now - self._transferred_at >= _BETWEEN_TRANSFERS:
             self._transferred_at = now
             self._transfers += 1
+            # This node is known to run. Of the others, one may be down, so they take turns.
             target = self._own if self._own in voters else voters[self._transfers % len(voters)]
             _log.info("%s moves the Raft leadership to %s, because the leader cannot run %s", self._own, target, needed)
             self._tasks.start_soon(self._try_transfer, NodeId.parse(target))

@@ -13,7 +13,7 @@ from __future__ import annotations
 import types
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 
@@ -29,6 +29,12 @@ _PAUSE: Final = 0.05
 """Seconds before each later step. One that ignores its cancellations would otherwise spin."""
 
 
+class _Abandoned(NamedTuple):
+    context: Context
+    coroutine: Coroutine[Any, Any, Any]
+    trap: object
+
+
 class Worker:
     """Runs evaluations in the order of their arrival, in tasks of ``tasks``."""
 
@@ -36,7 +42,7 @@ class Worker:
         self._tasks = tasks
         self._queue: deque[Callable[[], None]] = deque()
         self._is_started = False
-        self._abandoned: tuple[Context, Coroutine[Any, Any, Any], object] | None = None
+        self._abandoned: _Abandoned | None = None
 
     @property
     def is_spent(self) -> bool:
@@ -45,7 +51,7 @@ class Worker:
 
     def abandon(self, context: Context, coroutine: Coroutine[Any, Any, Any], trap: object) -> None:
         """Take a method that has yielded ``trap`` to the event loop."""
-        self._abandoned = context, coroutine, trap
+        self._abandoned = _Abandoned(context, coroutine, trap)
 
     def run_soon(self, evaluation: Callable[[], None]) -> None:
         """Queue an evaluation, which must not raise."""
@@ -62,7 +68,8 @@ class Worker:
             for _ in range(len(self._queue)):
                 if not self.is_spent:
                     self._queue.popleft()()
-            abandoned, self._abandoned = self._abandoned, None
+            abandoned = self._abandoned
+            self._abandoned = None
             self._is_started = False
             self._start()
             if abandoned is not None:
@@ -81,7 +88,8 @@ def _see_out(context: Context, coroutine: Coroutine[Any, Any, Any], trap: object
         except GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - it is the coroutine's
-            resume, value = coroutine.throw, error
+            resume = coroutine.throw
+            value = error
         steps += 1
         if steps > _FREE_STEPS:
             yield from _pause().__await__()
