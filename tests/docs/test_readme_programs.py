@@ -3,6 +3,7 @@
 import sysconfig
 from pathlib import Path
 
+import pytest
 from pure.hello import run_hello
 
 from docs.readme_programs import BALANCES, README, Accounts, files_in
@@ -19,6 +20,22 @@ def test_accounts_on_three_nodes_pay_a_repeated_order_once(tmp_path):
     with Accounts(PROGRAMS, tmp_path) as accounts:
         accounts.start("a", "b", "c")
         assert [accounts.pay(), accounts.pay()] == [BALANCES, BALANCES]
+
+
+WITHOUT_ORBIT_NODE = """
+import sys
+assert "orbit_net._orbit_node" not in sys.modules
+sys.modules["orbit_net._orbit_node"] = None  # each later import fails
+"""
+
+
+@pytest.mark.slow
+def test_accounts_load_no_module_of_the_other_kind_of_node(tmp_path):
+    with Accounts(PROGRAMS, tmp_path) as accounts:
+        with (tmp_path / "wallet.py").open("a") as shared:
+            shared.write(WITHOUT_ORBIT_NODE)
+        accounts.start("a", "b", "c")
+        assert accounts.pay() == BALANCES
 
 
 def test_readme_has_only_the_programs_that_these_tests_run():
