@@ -32,6 +32,7 @@ class NodeArguments:
     """The arguments as the node documents them. Raises :class:`ConfigurationError`.
 
     Attributes:
+        address: Where the node listens.
         folder: The node's folder, unless it has a shared log or stores nothing.
         served: The ``participants`` that are not retired.
     """
@@ -61,6 +62,7 @@ class NodeArguments:
     server: ServerSettings | None
 
     topology: Topology = field(init=False)
+    address: str = field(init=False)
     folder: DataFolder | None = field(init=False)
     served: Mapping[str, Behaviour | PostgresParticipant] = field(init=False)
     settings: PartSettings = field(init=False)
@@ -77,6 +79,7 @@ class NodeArguments:
         if self.shared_log is not None:
             self._check_shared_log()
         self.served = {name: each for name, each in (self.participants or {}).items() if each is not None}
+        self.address = self.listen or self.peers[self.name]
         self.folder = self._folder()
         # A coordinator also calls its own node.
         has_peers = self.has_transactions or (self.has_raft and bool(self.topology.others))
@@ -131,11 +134,6 @@ class NodeArguments:
     def has_logs(self) -> bool:
         """Whether the node runs Raft or transactions."""
         return self.has_raft or self.has_transactions
-
-    @property
-    def address(self) -> str:
-        """Where the node listens."""
-        return self.listen or self.peers[self.name]
 
     @property
     def may_be_exposed(self) -> bool:

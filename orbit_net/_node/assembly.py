@@ -1,6 +1,6 @@
-"""Builds the parts that an ``EmbeddedNode``'s arguments ask for. Only this module decides which those are.
+"""Builds the parts that an ``EmbeddedNode``'s arguments ask for, and lists them in their order.
 
-It imports each optional part where it builds it, so that a node loads only what it runs.
+It imports each optional part only where it builds it, which shortens the start of a node without that part.
 """
 
 from __future__ import annotations

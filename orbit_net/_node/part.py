@@ -21,6 +21,8 @@ _log: Final = logging.getLogger("orbit_net.node")
 class Part:
     """A node calls each method on all its parts in their order, and closes them in reverse. By default none acts.
 
+    The listener is built from the node's readiness, and so is not asked for that, nor to step aside.
+
     Attributes:
         services: What the node's server serves for it.
         can_become_unready: Whether :meth:`wait_unready` applies. A node has at most one such part.
