@@ -7,11 +7,14 @@ slow tier, and the release check the rest. A test's tier follows from its folder
 Folder                  no mark               ``slow``                    :data:`RELEASE_MARKS`
 ======================  ====================  ==========================  ====================
 in :data:`QUICK`        a sample is quick     not quick                   release
-in :data:`GATE`         all run in the gate   all run in the gate         release
+in :data:`GATE`         gate, on one loop     gate, on one loop           release
 any other               gate, on one loop     one case runs in the gate   release
 ======================  ====================  ==========================  ====================
 
-A case marked ``gate`` always runs in the gate. The sample of the quick tier leaves out:
+The gate uses all loops in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`, and for a case marked ``gate``, which always
+runs there.
+
+The sample of the quick tier leaves out:
 
 - of a case that runs on several event loops, all loops but one, except in :data:`ALL_LOOPS` and :data:`NETWORK_LAYER`;
 - of a test with many combinations of parameters, all but some in which each value occurs;
@@ -134,7 +137,7 @@ GATE = (
     # A host that forks from C.
     "system/frameworks/test_uwsgi.py",
 )
-"""Path prefixes of the tests that the gate runs whole."""
+"""Path prefixes of the tests of which the gate runs each combination of parameters."""
 RELEASE_MARKS = frozenset({"stress", "timed", "release"})
 SAMPLE_ABOVE = 24
 """The number of cases above which a test is sampled."""
@@ -236,8 +239,9 @@ def _quick_cases(items):
 def _slow_cases(items, quick):
     """Return the set of the items that belong to the slow tier."""
     candidates = [item for item in items if not _marks(item) & RELEASE_MARKS]
-    slow = {item for item in candidates if _is_in(item.path, GATE) or "gate" in _marks(item)}
-    for cases in _by_test(item for item in candidates if "slow" not in _marks(item)).values():
+    slow = {item for item in candidates if "gate" in _marks(item)}
+    whole = (item for item in candidates if "slow" not in _marks(item) or _is_in(item.path, GATE))
+    for cases in _by_test(whole).values():
         slow.update(_on_one_loop(cases, quick))
     for cases in _by_test(item for item in candidates if "slow" in _marks(item)).values():
         if slow.isdisjoint(cases):
@@ -247,7 +251,7 @@ def _slow_cases(items, quick):
 
 def _on_one_loop(cases, quick):
     """Return one case for each combination of the parameters other than the loop, by preference a quick one."""
-    if _is_in(cases[0].path, ALL_LOOPS):
+    if _is_in(cases[0].path, ALL_LOOPS + NETWORK_LAYER):
         return cases
     chosen = {}
     for case in sorted(cases, key=lambda case: (case not in quick, _shuffled(case.name))):

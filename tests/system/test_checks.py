@@ -30,7 +30,7 @@ def test_every_longer_check_runs_in_the_gate_or_the_release_check():
 
 def test_readme_commands_run_on_every_supported_python():
     assert {f"make readme-{version}" for version in VERSIONS} <= set(release_steps())
-    assert "make readme-newest" in steps(PLAN["gate"])
+    assert "make readme-newest" in release_steps()
     assert f"NEWEST_PYTHON := {VERSIONS[-1]}\n" in TARGETS
 
 

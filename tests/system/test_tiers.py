@@ -79,6 +79,7 @@ from support import tiers
 
 tiers.TESTS = Path(__file__).parent / "tests"
 tiers.QUICK, tiers.GATE, tiers.ALL_LOOPS = ("quick/",), ("core/",), ()
+tiers.NETWORK_LAYER = ("network/",)
 """
 
 
@@ -107,9 +108,9 @@ def test_folder_and_marks_put_each_case_into_one_of_three_tiers(project):
     assert counted(quick, "quick") == {"plain": 2, "single": 1}
     assert len(quick) == 3
     assert counted(slow, "quick") == {"slow": 1, "gate": 2}
-    assert counted(slow, "core") == {"plain": 4, "slow": 2, "gate": 2}
+    assert counted(slow, "core") == {"plain": 2, "slow": 2, "gate": 2}
     assert counted(slow, "other") == {"plain": 2, "slow": 1, "gate": 2}
-    assert counted(release, "core") == {"release": 1, "timed": 1}
+    assert counted(release, "core") == {"plain": 2, "release": 1, "timed": 1}
 
 
 def test_all_folders_option_adds_the_unmarked_tests_of_other_folders(project):
@@ -124,6 +125,15 @@ def test_quick_tier_has_a_sample_with_each_value_and_the_gate_each_combination(p
     sample = re.findall(r"product\[(\d)-(\d)", " ".join(quick))
     assert len(sample) < 10
     assert {b for b, _ in sample} == {a for _, a in sample} == set("01234")
+
+
+@pytest.mark.parametrize(("folder", "in_gate"), [("core", 25), ("network", 50)])
+def test_gate_runs_the_core_on_one_loop_and_the_network_layer_on_both(project, folder, in_gate):
+    (project / "tests" / folder).mkdir(exist_ok=True)
+    (project / "tests" / folder / "test_cases.py").write_text(CASES, "utf-8")
+    slow, release = (listed(project, f"--tier={tier}", "-k", "product") for tier in ("slow", "release"))
+    assert len({re.sub("asyncio|trio", "", case) for case in slow}) == 25
+    assert (len(slow), len(release)) == (in_gate, 50 - in_gate)
 
 
 def test_slow_run_can_list_exactly_the_cases_of_the_quick_run(project):
