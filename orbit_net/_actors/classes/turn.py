@@ -6,7 +6,7 @@ from abc import abstractmethod
 from contextlib import suppress
 from inspect import CORO_CREATED, getcoroutinestate
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from orbit_net._actors.classes.encoding.conversion import Mismatch, visiting
 from orbit_net._actors.classes.encoding.parts import attribute_within
@@ -71,12 +71,6 @@ def abort_reason(error: BaseException) -> str:
     return f"the transaction was aborted: {failure_of('its transactional method', error).description}"
 
 
-class _ExpectedCall(NamedTuple):
-    call: Coroutine[Any, Any, Any]
-    callee: AddressableReference
-    method: str
-
-
 class Turn(WaitChain):
     """A turn works on its own state object, so dropping it undoes its changes.
 
@@ -100,17 +94,17 @@ class Turn(WaitChain):
         self.aborted = ""
         self.reminder: tuple[str, Reminder] | None = None
         self._state: WorkingState | None = None
-        self._expected: list[_ExpectedCall] = []
+        self._expected: dict[Coroutine[Any, Any, Any], object] = {}
 
     @property
     @abstractmethod
     def must_await_calls(self) -> bool:
         """Whether a call that is created now, and has not started by the end of the turn, is an error."""
 
-    def expect_start(self, call: Coroutine[Any, Any, Any], callee: AddressableReference, method: str) -> None:
-        """Record the coroutine of a proxy's call that the turn has created."""
+    def expect_start(self, call: Coroutine[Any, Any, Any], method: object) -> None:
+        """Record the coroutine that the turn has created by calling a proxy's ``method``, whose text names it."""
         if self.must_await_calls and not self.over:
-            self._expected.append(_ExpectedCall(call, callee, method))
+            self._expected[call] = method
 
     def note_invalid_call(self, callee: object, error: Exception) -> None:
         """Abort a transaction, as after any other failed call. It would otherwise save only the caller's changes."""
@@ -119,13 +113,14 @@ class Turn(WaitChain):
 
     def _check_calls_started(self) -> None:
         """Raise :class:`InvocationFailed` for a missing ``await``, which would save only a part of the changes."""
-        unstarted = [each for each in self._expected if getcoroutinestate(each.call) == CORO_CREATED]
-        self._expected.clear()
-        for each in unstarted:
-            each.call.close()  # or a task could still make the call of a turn that has failed
+        expected = self._expected
+        self._expected = {}
+        # Hot path: a call that has ended has no frame.
+        unstarted = [call for call in expected if call.cr_frame and getcoroutinestate(call) == CORO_CREATED]  # type: ignore[attr-defined]
+        for call in unstarted:
+            call.close()  # or a task could still make the call of a turn that has failed
         if unstarted:
-            first = unstarted[0]
-            raise InvocationFailed(f"nothing was saved: the call of {first.callee}.{first.method} was never awaited")
+            raise InvocationFailed(f"nothing was saved: the call of {expected[unstarted[0]]} was never awaited")
 
     @abstractmethod
     def atomically(self, name: str) -> AbstractContextManager[None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any
 
 from orbit_net._actors.actor_type import MethodParameters
 from orbit_net._base.public import set_module
@@ -15,33 +15,50 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from orbit_net._actors.client.reference import ActorRef
-    from orbit_net.model import AddressableReference
+
+
+async def _call(ref: ActorRef, name: str, method: MethodParameters, /, *positional: Any, **named: Any) -> Any:
+    # Check the arguments locally, as a direct call would. Send them by position if possible, which every peer accepts.
+    try:
+        if not named:
+            method.check(positional, named)
+            given: Any = list(positional)
+        elif not positional and method.has(named):
+            given = named
+        else:
+            given = _named(method.signature.bind(None, *positional, **named))
+        return await ref.carry(name, given, method.signature)
+    except (TypeError, ConfigurationError) as error:
+        if (turn := calling.get()) is not None:
+            turn.note_invalid_call(ref.reference, error)
+        raise
 
 
 class _TurnsMethod(partial["Coroutine[Any, Any, Any]"]):
-    """A proxy's method that reports each new coroutine to the running turn, which can then detect a missing ``await``.
+    """:func:`_call`, which reports each new coroutine to the running turn. That can then detect a missing ``await``.
 
     An ``async def`` runs no code until it is awaited. A plain function would fail ``inspect.iscoroutinefunction``,
     which looks through a ``partial``.
     """
 
-    __name__: str
-    __qualname__: str
-    _callee: AddressableReference
-
-    @classmethod
-    def of(cls, call: Callable[..., Coroutine[Any, Any, Any]], callee: AddressableReference, name: str) -> Self:
-        method = cls(call)
-        method.__name__ = name
-        method.__qualname__ = name
-        method._callee = callee
-        return method
+    __slots__ = ()
 
     def __call__(self, /, *positional: Any, **named: Any) -> Coroutine[Any, Any, Any]:
-        call = self.func(*positional, **named)
+        call = _call(*self.args, *positional, **named)
         if (turn := calling.get()) is not None:
-            turn.expect_start(call, self._callee, self.__name__)
+            turn.expect_start(call, self)
         return call
+
+    def __getattr__(self, attribute: str) -> str:
+        """Have the names of a function, which decorators and task groups read."""
+        if attribute not in ("__name__", "__qualname__"):
+            raise AttributeError(attribute)
+        name: str = self.args[1]
+        return name
+
+    def __str__(self) -> str:
+        ref, name, _ = self.args
+        return f"{ref.reference}.{name}"
 
 
 @set_module("orbit_net.actors")
@@ -60,27 +77,7 @@ class ActorProxy:
         method = None if name.startswith("_") else MethodParameters.of(getattr(self._actor_class, name, None))
         if method is None:
             raise AttributeError(f"{self._actor_class.__name__} has no async method {name!r}")
-        ref = self._ref
-
-        async def call(*positional: Any, **named: Any) -> Any:
-            # Check the arguments locally, as a direct call would. Send them by position if possible, which every peer
-            # accepts.
-            try:
-                if not named:
-                    method.check(positional, named)
-                    given: Any = list(positional)
-                elif not positional and method.has(named):
-                    given = named
-                else:
-                    given = _named(method.signature.bind(None, *positional, **named))
-                return await ref.carry(name, given, method.signature)
-            except (TypeError, ConfigurationError) as error:
-                if (turn := calling.get()) is not None:
-                    turn.note_invalid_call(ref.reference, error)
-                raise
-
-        # Hot path: outside an actor, a call has no turn that must know of it.
-        return call if calling.get() is None else _TurnsMethod.of(call, ref.reference, name)
+        return _TurnsMethod(_call, self._ref, name, method)
 
     def __repr__(self) -> str:
         return f"<ActorProxy {self._ref.reference}>"

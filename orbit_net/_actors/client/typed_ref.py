@@ -53,14 +53,17 @@ class TypedRef(ActorRef):
     ) -> Any:
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
         text = await self._send(method, given, signature)
-        value = self._parsed(method, text)
+        value = None if text == "null" else self._parsed(method, text)  # hot path: most methods return nothing
         if signature is None:
+            return value
+        method_definition = self._definition.method(method)
+        if type(value) is method_definition.plain_result and text[-1] not in SPACES:  # hot path: nothing to convert
             return value
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
         tree = tags_after(text) if text[-1] in SPACES else None
         try:
-            return read_result(self._definition, self._definition.method(method), value, keeper, tree)
+            return read_result(self._definition, method_definition, value, keeper, tree)
         except Mismatch as error:
             raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
 

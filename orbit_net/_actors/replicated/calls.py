@@ -251,9 +251,11 @@ class Calls:
             return refusal(_REUSED, SETTLED)
         if committed.verdict not in _EVALUATED:
             return refusal(f"nothing was saved: {committed.result}", SAVE_FAILED)
+        if isinstance(committed.result, str):  # hot path
+            return committed.result
         outcome = decode_outcome(committed.result)
         match outcome:
-            case str() | Held():
+            case Held():
                 return outcome
             case Failed() if outcome.description == NOT_KEPT:
                 return self._large_results.find(outcome.classes) or refusal(NOT_KEPT, SAVE_IN_DOUBT)

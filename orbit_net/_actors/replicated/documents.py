@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.classes.records.document import Document, expecting_document, parse_record, read_document
 from orbit_net._actors.classes.records.reminders import CLOCK_STEP
@@ -26,7 +27,8 @@ class NewerSchema(Exception):
         self.version = version
 
 
-class _Cached(NamedTuple):
+@dataclass(slots=True)
+class _Cached:
     text: str
     document: Document
 

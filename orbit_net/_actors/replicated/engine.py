@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
+import decimal
 import logging
 import time
 from contextlib import suppress
+from functools import cached_property
+from inspect import isclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -127,11 +129,14 @@ class GroupActors:
         self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
     ) -> Any:
         """Return a typed proxy."""
-        if not (inspect.isclass(actor_class) and is_typed(actor_class)):
+        if not (isclass(actor_class) and is_typed(actor_class)):
             raise ConfigurationError(
                 f"actor() needs a subclass of Actor, not {actor_class!r:.100}: for a name, use ref()"
             )
-        reference = AddressableReference(name_of(actor_class), key_of(key))
+        if type(key) is str:  # hot path: it needs no conversion
+            reference = AddressableReference.of(name_of(actor_class), key)
+        else:
+            reference = AddressableReference(name_of(actor_class), key_of(key))
         ref = GroupRef(self._sender, actor_class, reference, self._dropped, timeout=timeout)
         if idempotency_key is not None:
             ref.use_key(idempotency_key)
@@ -139,7 +144,14 @@ class GroupActors:
 
     def new_context(self) -> Context:
         """Return the context variables for one turn."""
-        return self._tasks.context.copy()
+        context = self._tasks.context.copy()
+        # The copy shares this mutable object, so one actor's ``getcontext().prec = 2`` would round all others' sums.
+        context.run(decimal.setcontext, self._decimal_context.copy())
+        return context
+
+    @cached_property
+    def _decimal_context(self) -> decimal.Context:
+        return self._tasks.context.copy().run(decimal.getcontext)
 
     # --- in the background -----------------------------------------------------------------------
 

@@ -10,7 +10,8 @@ makes them again. So such a call needs an idempotency key, or must change nothin
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
 
 from orbit_net._actors.classes.definition import TRANSACTIONAL
 from orbit_net._actors.classes.encoding.conversion import Mismatch
@@ -68,7 +69,8 @@ _WAITED: Final = (
 )
 
 
-class _Run(NamedTuple):
+@dataclass(slots=True)
+class _Run:
     """A finished step. Its ``result`` is a call's JSON, None for a reminder, or a failure, which has no writes."""
 
     step: Step
@@ -92,7 +94,8 @@ class CallExecutor:
         self._key_time = key_time
         self._max_block = max_block
         self._quarantine = Quarantine()
-        self._histories: dict[str, str | None] = {RECORD + record_of(name): None for name in engine.classes}
+        self._history_rows = {RECORD + record_of(name): name for name in engine.classes}
+        self._histories: dict[str, str | None] = dict.fromkeys(self._history_rows)
         self._is_started = False
 
     def routes(self) -> Routes:
@@ -133,10 +136,11 @@ class CallExecutor:
             holds.turned_away[call.member, reference] = step.held
         if step.is_void:
             return _discarded(step)
-        outcome = _outcome_of(run.result)
         if lane is not None:
-            return self._in_lane(lane, outcome, run.writes)
-        return Evaluation(isinstance(outcome, str), encode_outcome(outcome), run.writes)
+            return self._in_lane(lane, _outcome_of(run.result), run.writes)
+        if isinstance(run.result, str):
+            return Evaluation(True, run.result, run.writes)
+        return Evaluation(False, encode_outcome(_outcome_of(run.result)))
 
     def _in_lane(self, lane: Lane, outcome: str | Failed, writes: dict[str, str | None]) -> Evaluation:
         """Return the evaluation of a call that a proxy may send again."""
@@ -218,7 +222,7 @@ class CallExecutor:
 
     def _follow_histories(self, read: Read) -> None:
         """Learn of the fields that another voter's newer classes have added."""
-        for row, name in zip(self._histories, self._engine.classes, strict=True):
+        for row, name in self._history_rows.items():
             text = read(row)
             if text != self._histories[row]:
                 self._histories[row] = text

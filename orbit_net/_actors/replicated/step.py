@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeAlias
 
 import anyio
 
@@ -23,7 +24,7 @@ from orbit_net._actors.replicated.turn import GroupTurn
 from orbit_net._actors.state.ids import former_id, id_of, stored_under_former_id
 from orbit_net._actors.state.store import MAX_STATE
 from orbit_net._base.strict_json import read_json, write_json
-from orbit_net._transports.streams.chain import calling, comes_back, detach_decimal_context
+from orbit_net._transports.streams.chain import calling, comes_back
 from orbit_net._transports.streams.failure import exception_for, failure_of, is_declared, refusal
 from orbit_net._transports.streams.reply_to import ABORTED
 from orbit_net.errors import ConfigurationError, InvocationFailed
@@ -85,7 +86,8 @@ class _Instance:
         self.proxy = engine.proxy
 
 
-class _Change(NamedTuple):
+@dataclass(slots=True)
+class _Change:
     """The stored document of a changed actor, and its new one."""
 
     before: Document
@@ -158,9 +160,14 @@ class Step:
     def writes(self) -> dict[str, str | None]:
         """Return the changed rows. Raises :class:`Mismatch` for a state that is too large."""
         writes: dict[str, str | None] = {}
-        for row, (before, after, actor_class) in self._documents.items():
-            writes.update(self._engine.documents.writes(row, before, after, actor_class.definition, self._read))
-            _check_size(writes[row] or "")
+        for row, change in self._documents.items():
+            actor_class = change.actor_class
+            writes |= self._engine.documents.writes(
+                row, change.before, change.after, actor_class.definition, self._read
+            )
+            text = writes[row]
+            if text and 4 * len(text) > MAX_STATE:  # a character has at most four bytes, so most need no encoding
+                _check_size(text)
             self._engine.schemas.written.add(actor_class.name)
         return writes
 
@@ -199,8 +206,9 @@ class Step:
             self.lack = self.lack or Lack(reference.addressable_type, name)
             return refusal("the leader lacks the method")
         is_reentrant = name in actor_class.reentrant
-        if not is_reentrant and any(turn.reference == reference for turn in self._turns):
-            return refusal(comes_back(reference))
+        for waiting in self._turns:
+            if waiting.reference == reference and not is_reentrant:
+                return refusal(comes_back(reference))
         former = former_id(reference)
         if former is not None and self._read(RECORD + former) is not None:
             return refusal(stored_under_former_id(former))
@@ -274,16 +282,16 @@ class Step:
         document = turn.document
         has_returned = False
         calling.set(turn)
-        detach_decimal_context()
         self._turns.append(turn)
         try:
             placed, named = arguments(turn)
             actor = actor_class.make(reference)
             attach(actor, turn.owner)
-            made = tuple(vars(actor))
+            attributes = vars(actor)
+            made = tuple(attributes)
             value = await getattr(actor, name)(*placed, **named)
             has_returned = True
-            if len(vars(actor)) != len(made):  # hot path: most methods add no attribute
+            if len(attributes) != len(made):  # hot path: most methods add no attribute
                 turn.check_attributes(actor, made)
             definition = actor_class.definition
             result = result_text(definition, definition.method(name), value, header, turn.unknown)
@@ -314,8 +322,6 @@ class Step:
 
 
 def _check_size(text: str) -> None:
-    if 4 * len(text) <= MAX_STATE:  # a character has at most four bytes, so most texts need no encoding
-        return
     size = len(text.encode())
     if size > MAX_STATE:
         raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
@@ -354,9 +360,13 @@ def _arguments(actor_class: ActorClass, invocation: Invocation, tags: str, turn:
     """Return a call's arguments. Raises :class:`InvocationFailed`, or an error of their classes."""
     method = actor_class.definition.method(invocation.method)
     try:
-        arguments = tagged(*actor_class.bind(invocation), tags)
-        if tags and (conflict := version_conflict(actor_class.definition.actor_class, method, tags)):
+        placed, named = actor_class.bind(invocation)
+        if not tags:
+            return method.decode(placed, named)
+        arguments = tagged(placed, named, tags)
+        conflict = version_conflict(actor_class.definition.actor_class, method, tags)
+        if conflict:
             raise InvocationFailed(conflict)
-        return turn.decoded(method, *arguments, is_tagged=bool(tags))
+        return turn.decoded(method, *arguments, is_tagged=True)
     except Mismatch as error:
         raise InvocationFailed(f"invalid argument {error}") from None

@@ -79,7 +79,7 @@ class WaitChain:
     def check_may_send(self, reference: AddressableReference) -> None:
         """Raise :class:`InvocationFailed` if the turn must not wait for an invocation of that actor."""
 
-    def expect_start(self, call: Coroutine[Any, Any, Any], callee: AddressableReference, method: str) -> None:
+    def expect_start(self, call: Coroutine[Any, Any, Any], method: object) -> None:
         """Record the coroutine of a proxy's call that the turn has created. A plain actor may leave it unstarted."""
 
     def note_invalid_call(self, callee: object, error: Exception) -> None:
