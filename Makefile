@@ -30,7 +30,7 @@ gen: .venv/ready ## regenerate the code from the protos
 test: $(if $(TESTS),.venv-full/installed,.venv/installed) ## run the quick tests, or with TESTS=path all tests there
 	$(if $(TESTS),$(BIN)/pytest -q $(TESTS),$(PURE)/python scripts/quick_tests.py $(QUICK))
 
-transports: .venv-full/installed ## test the four transports and the pool, as the gate does
+transports: .venv-full/installed ## test the four transports and the pool, on both event loops
 	$(BIN)/pytest $(PARALLEL) --transports -m 'not stress and not timed and not release'
 
 lint: .venv-full/installed ## check style and import layers

@@ -18,7 +18,7 @@ def soak(*arguments):
     return json.loads(done.stdout)
 
 
-@pytest.mark.gate
+@pytest.mark.release
 def test_nothing_grows_with_history_over_thirty_days():
     result = soak("asyncio", 30)
     assert result["growing"] == [], result["samples"]
