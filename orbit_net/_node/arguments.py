@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._base.validation import instance, invalid_argument
+from orbit_net._node.access import check_access, check_identifies_nodes
 from orbit_net._node.folder import DataFolder
-from orbit_net._node.server import check_access, check_identifies_nodes
 from orbit_net._node.settings import PartSettings, read_settings
 from orbit_net._node.topology import Topology, read_topology
 from orbit_net._transports.common.auth.cluster_security import ClusterSecurity

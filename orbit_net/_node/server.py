@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from grpclib.exceptions import GRPCError
 
-from orbit_net._base.validation import capable, instance
+from orbit_net._base.validation import instance
+from orbit_net._node.access import requires_certificates
 from orbit_net._rpc.overload.shedding import is_essential
 from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._transports.common.auth.client_gate import (
@@ -15,7 +16,7 @@ from orbit_net._transports.common.auth.client_gate import (
     proven_member,
     warn_of_trusted_loopback,
 )
-from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca
+from orbit_net._transports.common.auth.cluster_security import check_uses_ca
 from orbit_net._transports.common.auth.member_gate import MemberGate
 from orbit_net.errors import ConfigurationError
 from orbit_net.server import Server
@@ -121,7 +122,7 @@ class NodeServer(Server):
         security = self._security
         if security is None or self._authenticate is not None:
             return True
-        return _requires_certificates(security)
+        return requires_certificates(security)
 
     def _has_own_rules(self, service: Any, methods: Collection[str]) -> bool:
         """Return whether a service is built in, and admits clients by ``security``, as those of a key space do."""
@@ -198,45 +199,3 @@ class NodeServer(Server):
 
 def _is_anonymous(peer: Peer) -> bool:
     return peer.certificate is None and peer.identity is None
-
-
-def _requires_certificates(security: ClusterSecurity) -> bool:
-    return security.tls is not None and security.tls.client_verification == "required"
-
-
-def check_access(
-    security: ClusterSecurity | None, authenticate: object, may_read: object, *, anonymous: bool | None
-) -> None:
-    """Raise :class:`ConfigurationError` for a rule that would be ignored, or that might admit more clients."""
-    instance("anonymous", anonymous, bool)
-    if may_read is not None:
-        capable("may_read", may_read, ("__call__",))
-    if security is None:
-        for name, rule in (("authenticate", authenticate), ("may_read", may_read), ("anonymous", anonymous)):
-            if rule is not None:
-                raise ConfigurationError(
-                    f"{name}= needs security=, by which the node recognizes itself and its peers: pass "
-                    "ClusterSecurity(secret=ClusterSecret(...)), or one with certificates"
-                )
-        return
-    identifies_clients = authenticate is not None or _requires_certificates(security)
-    if anonymous and (security.authorize is None or identifies_clients):
-        raise ConfigurationError(
-            "anonymous=True leaves clients without credentials to security.authorize. So it needs that function, and "
-            "excludes authenticate= and required client certificates"
-        )
-    if anonymous is None and security.authorize is not None and not identifies_clients:
-        raise ConfigurationError(
-            "the node has security.authorize, but no authenticate=. Pass anonymous=False, so that a client needs the "
-            "cluster's secret or a certificate. If authorize checks each caller's credentials itself, or anyone may "
-            "call, pass anonymous=True"
-        )
-
-
-def check_identifies_nodes(security: ClusterSecurity | None) -> None:
-    """Raise :class:`ConfigurationError` for a ``security`` that would reject every message between nodes."""
-    if security is not None and not authenticates_nodes(security):
-        raise ConfigurationError(
-            "security gives the nodes no means to authenticate: add secret=ClusterSecret(...), or give each node a "
-            "certificate and set client_verification in its TlsConfig"
-        )

@@ -115,8 +115,7 @@ class Turn(WaitChain):
         """Raise :class:`InvocationFailed` for a missing ``await``, which would save only a part of the changes."""
         expected = self._expected
         self._expected = {}
-        # Hot path: a call that has ended has no frame.
-        unstarted = [call for call in expected if call.cr_frame and getcoroutinestate(call) == CORO_CREATED]  # type: ignore[attr-defined]
+        unstarted = [call for call in expected if getcoroutinestate(call) == CORO_CREATED]
         for call in unstarted:
             call.close()  # or a task could still make the call of a turn that has failed
         if unstarted:
