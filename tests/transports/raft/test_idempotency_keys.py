@@ -148,7 +148,7 @@ async def test_first_key_is_refused_until_every_member_has_reported_that_it_know
         await start(cluster)
         leader, [new, old] = await cluster.leader(), cluster.followers()
         support = node_of(leader).support
-        support.is_reported = True
+        support.expect_reports()
         support.report(str(new), own_report())
         if metadata is not None:
             support.report(str(old), metadata)
