@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import anyio
 
-from orbit_net._actors.replicated.protocol import ROUTES_WITHOUT_CLASSES
 from orbit_net._base.log.escape import printable
 from orbit_net._node.growth import Growth
 from orbit_net._node.part import Part
@@ -23,7 +22,6 @@ from orbit_net._transports.group.swap import SWAP_ROUTES
 from orbit_net._transports.raft.consensus import ConsensusView
 from orbit_net._transports.raft.member.duties import MemberDuties
 from orbit_net._transports.raft.node import RaftNode
-from orbit_net._transports.transactions.replicated.execution import routes_without_participants
 from orbit_net.errors import ConfigurationError, OrbitError
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, RaftConsensus, RaftService
 
@@ -33,7 +31,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._node.arguments import NodeArguments
     from orbit_net._node.part import Supervisor
-    from orbit_net._transports.common.replication import EvaluationTask
+    from orbit_net._transports.common.replication import EvaluationTask, Routes
     from orbit_net._transports.transactions.claims.client import ClaimClient
 
 _PAUSE: Final = 0.1
@@ -67,17 +65,21 @@ class GroupMember(MemberDuties, Part):
             random=Random(),
             security=arguments.security,
             evaluation_task=evaluation_task,
+            default_routes=self._default_routes,
             checks_members=False,  # _watch reports each difference, by the name of the node's argument
             witnesses=topology.addresses if self._is_lone else None,
         )
-        # A leader also gets the requests of parts that only its peers run. Its own parts replace these routes.
         self.node.requests.add(SWAP_ROUTES)
-        self.node.requests.add(ROUTES_WITHOUT_CLASSES)
-        self.node.requests.add(routes_without_participants(str(topology.own)))
         self.raft: RaftConsensus = ConsensusView(self.node)
         super().__init__(self.raft)
         self.services = [RaftService(self.raft)]
         self.system = SystemClient(self.node)
+
+    def _default_routes(self) -> Routes:
+        from orbit_net._actors.replicated.protocol import ROUTES_WITHOUT_CLASSES  # noqa: PLC0415 - only if used
+        from orbit_net._transports.transactions.replicated import execution  # noqa: PLC0415 - only if used
+
+        return {**ROUTES_WITHOUT_CLASSES, **execution.routes_without_participants(str(self._topology.own))}
 
     @property
     def _has_log(self) -> bool:

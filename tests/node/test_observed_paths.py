@@ -60,7 +60,7 @@ async def test_failing_disk_leaves_the_outcome_in_doubt_under_any_observer(tmp_p
 
     async with bank(tmp_path, "a", hosts=hosts) as nodes:
         await reach_own_host(nodes["a"])
-        monkeypatch.setattr(nodes.nodes["a"], "_fail", lambda error: None)  # it would cancel the test
+        monkeypatch.setattr(nodes.nodes["a"]._supervisor, "_fail", lambda error: None)  # it would cancel the test
         monkeypatch.setattr(Segment, "append", fail)
         with observer(), pytest.raises(TransactionInDoubt):
             await nodes["a"].transact(transfer(30))

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.once
 FEW = [
     *("betterproto2", "csv", "dateutil", "email", "importlib.metadata", "json", "zipfile"),
     *("grpclib.client", "grpclib.server", "orbit_net.grpclib", "orbit_net.proto", "orbit_net.telemetry"),
-    *("orbit_net._actors", "orbit_net._node", "orbit_net._transports", "orbit_net._tools"),
+    *("orbit_net._actors", "orbit_net._node", "orbit_net._orbit_node", "orbit_net._transports", "orbit_net._tools"),
     *("orbit_net._base.observe.calls", "orbit_net._base.observe.connections", "orbit_net._base.observe.observation"),
     *(
         "orbit_net._rpc.codec.generators.compilation",
@@ -45,6 +45,7 @@ FEW = [
 # What a node uses, but not a client of the transports.
 NODE_PARTS = [
     "orbit_net._actors",
+    "orbit_net._orbit_node",
     "orbit_net._transports.streams",
     "orbit_net._transports.raft.consensus",
     "orbit_net._transports.transactions.coordinating.coordinator",

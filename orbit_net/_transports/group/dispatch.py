@@ -9,24 +9,32 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from orbit_net._transports.common.replication import Evaluation, Read, Route, Routes
 
 
 class Dispatcher:
-    """The routes of one member, by kind."""
+    """The routes of one member, by kind.
 
-    def __init__(self) -> None:
+    A leader also gets the requests of parts that only its peers run. ``load_defaults`` returns the routes for those. It
+    is called at the first such request, so that a node imports no part that its group does not use.
+    """
+
+    def __init__(self, load_defaults: Callable[[], Routes] = dict) -> None:
         self._routes: dict[str, Route] = {}
+        self._load_defaults = load_defaults
 
     def add(self, routes: Routes) -> None:
-        """Add routes, each in place of an earlier one of its kind."""
+        """Add the routes of one of the node's own parts."""
         self._routes.update(routes)
 
     def evaluate(self, fields: Sequence[Any], read: Read) -> Evaluation:
         """Return the result and the writes of a request. Raises :class:`ValueError` if it has no route."""
-        route = self._routes.get(fields[0])
+        kind = fields[0]
+        if kind not in self._routes:
+            self._routes = {**self._load_defaults(), **self._routes}
+        route = self._routes.get(kind)
         if route is None:
             raise ValueError("it is of an unknown kind" if self._routes else "it is not an EmbeddedNode")
         return route.evaluate(route.request(*fields), read)

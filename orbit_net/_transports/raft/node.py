@@ -79,7 +79,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
-    from orbit_net._transports.common.replication import EvaluationTask, Outcome
+    from orbit_net._transports.common.replication import EvaluationTask, Outcome, Routes
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
@@ -209,6 +209,7 @@ class RaftNode:
     """The implementation of ``RaftConsensus``, and the receiver of its transport.
 
     Args:
+        default_routes: Returns the routes for the requests of parts that only its peers run.
         checks_members: Whether ``cluster_nodes`` is compared with the stored members.
         witnesses: For a node that lists no other voter: the peers that the caller queries before it calls
             :meth:`allow_founding`.
@@ -236,6 +237,7 @@ class RaftNode:
         random: Random,
         security: ClusterSecurity | None,
         evaluation_task: EvaluationTask | None = None,
+        default_routes: Callable[[], Routes] = dict,
         checks_members: bool = True,
         witnesses: Collection[NodeId] | None = None,
     ) -> None:
@@ -254,7 +256,7 @@ class RaftNode:
         self.system = SystemState(config.max_idempotency_keys, self._on_receipt)
         machines = MachineCheck(str(node_id), has_machine=state_machine is not None)
         self.support = MemberSupport(str(node_id), self.key_clock, machines)
-        self.requests = Dispatcher()
+        self.requests = Dispatcher(default_routes)
         self.evaluator = Evaluator(self.system, self.key_clock, self.support, self.requests)
         self.replies = ReplyRouter()
         self.snapshots = SnapshotIntake(config.max_snapshot, directory_of(storage))

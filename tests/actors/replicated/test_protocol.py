@@ -59,6 +59,13 @@ def test_outcome_is_read_back_with_its_type(text, outcome):
     assert (json.dumps(encode_outcome(outcome)), found, type(found)) == (text, outcome, type(outcome))
 
 
+def test_default_route_serves_a_kind_that_no_own_part_has_and_replaces_none():
+    requests = Dispatcher(lambda: {**ROUTES_WITHOUT_CLASSES, "swap": None})
+    requests.add(SWAP_ROUTES)
+    assert requests.evaluate(CALL, {}.get).result == ["lacks", "Wallet", "pay"]
+    assert requests.evaluate(["swap", {}, {"row": "new"}], {}.get).writes == {"row": "new"}
+
+
 def test_leader_evaluates_only_the_kinds_that_its_parts_have_added():
     requests, table = Dispatcher(), {"row": "old"}
     with pytest.raises(ValueError, match="not an EmbeddedNode"):

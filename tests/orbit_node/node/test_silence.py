@@ -67,7 +67,7 @@ EAGER = TransportConfig(keep_alive_interval=1, keep_alive_timeout=2)
 def test_every_module_that_opens_connections_is_listed_with_the_rule_for_silence():
     paths = [
         path
-        for package in ("_actors", "_node", "_operations", "_transports")
+        for package in ("_actors", "_node", "_operations", "_orbit_node", "_transports")
         for path in (PACKAGE / package).rglob("*.py")
     ]
     found = {path.relative_to(PACKAGE).as_posix() for path in paths if OPENS.search(path.read_text("utf-8"))}

@@ -89,6 +89,17 @@ def test_new_raft_cluster_is_not_founded_without_a_node_that_is_reported_unreach
     assert net.leader() is None
 
 
+def test_node_founds_no_cluster_while_a_check_outside_raft_holds_it():
+    net = Net(1, config=CONFIG)
+    net.nodes["a"].wipe(Membership.of("a"))
+    net["a"].bootstrap.hold()
+    net.tick(5 * ROUND)
+    assert net.leader() is None
+    net["a"].bootstrap.release()
+    net.tick(5 * ROUND)
+    assert net.leader() is not None
+
+
 def test_listed_raft_node_that_waits_to_be_added_does_not_prevent_bootstrap():
     net = Net(3)
     net.found()

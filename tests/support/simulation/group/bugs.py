@@ -80,7 +80,7 @@ BUGS = {
     "a transaction is resent after its key has expired": Bug(SystemClient, "settle", "_CERTAIN * holds", "1e9", seed=5),
     # --- mixed transactions
     "a recorded commit is resolved as aborted": Bug(
-        execution, "_resolve", "if read(COMMIT + uuid) is not None:", "if False:", seed=5
+        execution, "_resolve", "if read(COMMIT + request.uuid) is not None:", "if False:", seed=5
     ),
     # --- reads
     "a member reads without a read index": Bug(
