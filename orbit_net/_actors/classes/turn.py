@@ -228,7 +228,7 @@ class Turn(WaitChain):
         if state is None:
             return document
         changed = state.changed(may_save=may_save)
-        if (name := self.kept_attribute(actor)) is not None:
+        if actor is not None and (name := self.kept_attribute(actor)) is not None:
             raise Mismatch(
                 "it refers to a part of the state, and changes through it in later turns would be lost; "
                 "go through self.state each time, or keep a copy",

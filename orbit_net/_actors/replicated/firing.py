@@ -109,7 +109,7 @@ class Firing:
         actor_class = self._engine.classes.get(reference.addressable_type)
         if actor_class is None:
             return self._hand_over(Lack(reference.addressable_type, ""))
-        stored = self._load(actor_class, reference)
+        stored = self._load(actor_class, reference, RECORD + actor)
         if isinstance(stored, Lack):
             return self._hand_over(stored)
         due = stored.due
@@ -144,8 +144,7 @@ class Firing:
         refused = self._suspended.get((reference, due.name))
         return due.reminder.failures > 0 and refused == due.reminder.due
 
-    def _load(self, actor_class: ActorClass, reference: AddressableReference) -> _Stored | Lack:
-        row = RECORD + id_of(reference)
+    def _load(self, actor_class: ActorClass, reference: AddressableReference, row: str) -> _Stored | Lack:
         step = WaitingStep(self._engine, self._group.table.get)
         document = step.load(row, actor_class, reference, "")
         if not isinstance(document, InvocationFailure):
@@ -161,7 +160,7 @@ class Firing:
     async def _fire_in_one_step(self, stored: _Stored, name: str | None = None) -> float:
         """Fire a transactional reminder, or the one with ``name``."""
         started = self._now()
-        request = RemindRequest("remind", id_of(stored.reference), name)
+        request = RemindRequest("remind", stored.row.removeprefix(RECORD), name)
         async with self._requests:
             committed = await self._group.submit(request, None, TIMEOUT, resends=0)
         if committed.verdict not in (Verdict.SUCCEEDED, Verdict.FAILED):  # the entry was too large
@@ -182,7 +181,8 @@ class Firing:
 
     async def _record_failure(self, before: _Stored, reason: str) -> float:
         """Postpone the reminder that was due ``before`` an attempt whose entry could not store its failure."""
-        stored = self._load(before.actor_class, before.reference)  # calls may have changed the actor meanwhile
+        # Calls may have changed the actor meanwhile.
+        stored = self._load(before.actor_class, before.reference, before.row)
         if isinstance(stored, Lack) or stored.due is None or before.due is None:
             return _REST
         due = stored.due
@@ -208,7 +208,7 @@ class Firing:
 
     async def _fire_held(self, actor_class: ActorClass, reference: AddressableReference) -> _Stored | None:
         """Run the due reminder. Return the actor as it is stored again, if that reminder must run in one step."""
-        stored = self._load(actor_class, reference)
+        stored = self._load(actor_class, reference, RECORD + id_of(reference))
         if isinstance(stored, Lack) or stored.due is None:
             return None
         due = stored.due

@@ -206,19 +206,18 @@ class Step:
             self.lack = self.lack or Lack(reference.addressable_type, name)
             return refusal("the leader lacks the method")
         is_reentrant = name in actor_class.reentrant
+        row = RECORD + id_of(reference)
         for waiting in self._turns:
-            if waiting.reference == reference and not is_reentrant:
+            if waiting.row == row and not is_reentrant:
                 return refusal(comes_back(reference))
         former = former_id(reference)
         if former is not None and self._read(RECORD + former) is not None:
             return refusal(stored_under_former_id(former))
-        row = RECORD + id_of(reference)
         before = self.load(row, actor_class, reference, name, is_reentrant=is_reentrant)
         if isinstance(before, InvocationFailure):
             return before
-        turn = GroupTurn(
-            _Instance(self._engine, self._clock, actor_class, reference), before, self, is_reentrant=is_reentrant
-        )
+        owner = _Instance(self._engine, self._clock, actor_class, reference)
+        turn = GroupTurn(owner, before, self, row, is_reentrant=is_reentrant)
         arguments = partial(_arguments, actor_class, invocation, tags)
         header = _WITH_TAGS if tags else NO_HEADER
         result, after = await self._turn(turn, actor_class, name, arguments, header)
@@ -232,13 +231,14 @@ class Step:
         self, actor_class: ActorClass, reference: AddressableReference, stored: Document, due: DueReminder
     ) -> InvocationFailure | None:
         """Run a reminder of the ``stored`` document. Its removal, or its next time, is saved with its changes."""
-        turn = GroupTurn(_Instance(self._engine, self._clock, actor_class, reference), due.fired(), self)
+        row = RECORD + id_of(reference)
+        turn = GroupTurn(_Instance(self._engine, self._clock, actor_class, reference), due.fired(), self, row)
         turn.reminder = due.name, due.reminder
         arguments = partial(_reminder_arguments, due.reminder)
         result, after = await self._turn(turn, actor_class, due.reminder.method, arguments, NO_HEADER)
         if not isinstance(result, str):
             return result
-        self.change(RECORD + id_of(reference), stored, after, actor_class)
+        self.change(row, stored, after, actor_class)
         return None
 
     def load(

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class GroupTurn(Turn):
-    """The turn of one actor in ``step``.
+    """The turn in ``step`` of the actor that is stored in ``row``.
 
     Attributes:
         is_atomic: Whether a transactional method is running.
@@ -27,11 +27,12 @@ class GroupTurn(Turn):
         broken_rule: The first rule of the group that the method has broken. The turn then fails.
     """
 
-    __slots__ = ("broken_rule", "is_atomic", "is_reentrant", "step")
+    __slots__ = ("broken_rule", "is_atomic", "is_reentrant", "row", "step")
 
-    def __init__(self, owner: Owner, document: Document, step: Step, *, is_reentrant: bool = False) -> None:
+    def __init__(self, owner: Owner, document: Document, step: Step, row: str, *, is_reentrant: bool = False) -> None:
         super().__init__(owner, document)
         self.step = step
+        self.row = row
         self.is_atomic = False
         self.is_reentrant = is_reentrant
         self.broken_rule = ""

@@ -40,7 +40,6 @@ class WaitingStep(Step):
 
     def __init__(self, engine: Engine, read: Read) -> None:
         super().__init__(engine, read)
-        self._scope = anyio.CancelScope()
         self._has_waited = False
         self.needs_one_step = False
         self.would_repeat = False
@@ -54,8 +53,7 @@ class WaitingStep(Step):
         timeout: float,
     ) -> InvocationFailure | None:
         """Run the reminder like :meth:`fire`, and cancel its method after ``timeout`` seconds."""
-        self._scope.deadline = anyio.current_time() + timeout
-        with self._scope:
+        with anyio.move_on_after(timeout) as self._scope:
             firing = self.fire(actor_class, reference, stored, due)
             return await in_context(self._engine.new_context(), firing, self._note_wait)
         return refusal(f"its method was cancelled after {timeout:g} s")

@@ -60,6 +60,6 @@ def actor_of(text: str) -> AddressableReference | None:
 
 
 def _quoted(text: str) -> str:
-    if text.isascii() and (text.isalnum() or _PLAIN(text)):  # hot path
+    if text.isascii() and (text.isidentifier() or _PLAIN(text)):  # hot path
         return text
     return quote(text, safe="@:+=,", errors="surrogatepass")
