@@ -25,7 +25,7 @@ BUGS = {
         executor, "_earlier_outcome", "if stored.sequence > lane.sequence", "if False", seed=4
     ),
     "a call that has committed is appended again in a later term": Bug(
-        ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None", seed=14
+        ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None", seed=80
     ),
     "a scan reads a replica that is behind": Bug(
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
