@@ -200,7 +200,7 @@ def continue_from_survivor(operator):
     for name in "ac":
         operator.lose_disk(name)
     operator.stop("b")
-    operator.next(10)
+    operator.next(7)
     assert states(operator.ask("status", "a", "--interval 0 --strict")).keys() == set("abc")
 
 
@@ -245,10 +245,11 @@ def grow(operator):
     operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
     operator.verify()
     operator.stop("a")
-    operator.next(5)
+    operator.next(2)
+    operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
     with pytest.raises(RuntimeError, match="the only voter"):
         operator.ask("status", "a", "--interval 0")
-    operator.next(3)
+    operator.next(4)
     operator.lose_disk("a")
     operator.start("a")
     operator.run("until orbit-net health --plaintext 10.0.0.1:7300 --service readiness; do sleep 1; done")
