@@ -34,7 +34,7 @@ class Evaluation(NamedTuple):
 
 
 class Route(NamedTuple):
-    """How the leader evaluates one kind of request.
+    """The type and the evaluating function of one kind of request.
 
     Args:
         request: The named tuple that takes the items of the request's JSON array, the first of which is the kind.
