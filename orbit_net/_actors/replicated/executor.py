@@ -100,7 +100,10 @@ class CallExecutor:
 
     def routes(self) -> Routes:
         """Return the requests that it evaluates."""
-        return {"call": Route(CallRequest, self._call), "remind": Route(RemindRequest, self._remind)}
+        return {
+            "call": Route(CallRequest, self._call, may_skip_log=True),
+            "remind": Route(RemindRequest, self._remind),
+        }
 
     def start(self) -> None:
         """Run calls from now on. Until the classes are admitted, they could misread the stored states."""

@@ -39,10 +39,12 @@ class Route(NamedTuple):
     Args:
         request: The named tuple that takes the items of the request's JSON array, the first of which is the kind.
         evaluate: Gets that tuple and the table. It must not wait.
+        may_skip_log: Whether a request that changes nothing needs no entry.
     """
 
     request: Callable[..., Any]
     evaluate: Callable[[Any, Read], Evaluation]
+    may_skip_log: bool = False
 
 
 Routes: TypeAlias = "Mapping[str, Route]"
@@ -80,7 +82,8 @@ NOT_STORED: Final = object()
 class Outcome(NamedTuple):
     """A request's committed outcome. If the group has refused it, ``result`` is the reason.
 
-    ``log_index`` is that of the request's entry, or for a repetition that of the first one.
+    ``log_index`` is that of the request's entry, or for a repetition that of the first one. For a request without an
+    entry, it is that of the last one that the request has seen.
     """
 
     verdict: Verdict

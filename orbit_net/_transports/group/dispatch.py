@@ -38,3 +38,10 @@ class Dispatcher:
         if route is None:
             raise ValueError("it is of an unknown kind" if self._routes else "it is not an EmbeddedNode")
         return route.evaluate(route.request(*fields), read)
+
+    def may_skip_log(self, fields: Any) -> bool:
+        """Return whether a request needs no entry if it changes nothing. It may be invalid."""
+        try:
+            return self._routes[fields[0]].may_skip_log
+        except (TypeError, LookupError):
+            return False

@@ -6,7 +6,9 @@ appended since. So requests for one row need not wait for each other's commit. T
 1. A leader evaluates nothing until it has applied all entries of earlier terms.
 2. An entry is appended in the step that computes it, and the overlay ends with its term. A log that has the entry then
    has all entries on which it rests.
-3. A failure is an entry too. So it is reported only once the entries on which it rests have committed.
+3. An outcome, also a failure, is reported only once the entries on which it rests have committed. Its own entry ensures
+   that. One that changes nothing may be left *unlogged*, and :mod:`~orbit_net._transports.raft.forwarding.intake` then
+   holds it back.
 """
 
 from __future__ import annotations
@@ -48,6 +50,20 @@ class LeaderNotReady(ProposalDropped):
     """The leader has yet to apply the entries of earlier terms."""
 
 
+class Appended(NamedTuple):
+    """The place of a command in the leader's log.
+
+    Attributes:
+        log_index: That of its entry, or if that is ``unlogged``, of the last one in the log.
+        taken: The number of its parts in the entry, if that has left others.
+        unlogged: The entry, if it changes nothing and was not appended.
+    """
+
+    log_index: int
+    taken: int = 0
+    unlogged: bytes = b""
+
+
 class _Plan(NamedTuple):
     """An entry, and what it adds to the overlay. ``taken`` is the number of its parts, if it has left others."""
 
@@ -55,6 +71,16 @@ class _Plan(NamedTuple):
     writes: Mapping[str, str | None] = {}
     receipts: Mapping[str, Receipt] = {}
     taken: int = 0
+
+
+class _Request(NamedTuple):
+    """A decoded request. ``key`` has the fields of its idempotency key, and ``digests`` the further ones of each part."""
+
+    identity: str
+    kind: str
+    key: list[Any] | None
+    value: Any
+    digests: list[str]
 
 
 class Evaluator:
@@ -75,29 +101,45 @@ class Evaluator:
         self._receipts: dict[str, Receipt] = {}
 
     def append(
-        self, core: RaftCore, applied: int, request: bytes, now: int, context: Context, is_late: Callable[[], bool]
-    ) -> tuple[int, int]:
+        self,
+        core: RaftCore,
+        applied: int,
+        request: bytes,
+        now: int,
+        context: Context,
+        is_late: Callable[[], bool],
+        *,
+        may_skip_log: bool = False,
+    ) -> Appended:
         """Evaluate a request, and append its entry. Raises like :meth:`RaftCore.propose`.
 
         ``applied`` is the index of the replica, and ``now`` the wall clock in Unix milliseconds. Once it ``is_late``,
-        no further part is evaluated. Returns the entry's index, and the number of its parts if it has left others.
+        no further part is evaluated.
         """
         if core.role is not Role.LEADER:
             raise not_leader(core.leader)
         if request == ENABLE:
             if not self.state.is_enabled and (objection := self._support.objection(core.log.membership.members)):
                 raise ProposalDropped(objection)
-            return core.propose(request, timestamp=now, context=context), 0
+            return Appended(core.propose(request, timestamp=now, context=context))
         if applied < core.tracker.start:
             raise LeaderNotReady("the Raft leader is still applying the entries of earlier terms; try again later")
         self._trim_overlay(core.term, applied)
         try:
-            plan = self._plan(core, request, now, is_late)
+            identity, kind, fields, value = decode(request)
+            plan = self._plan(core, _Request(identity, kind, fields, value, digests_in(request)), now, is_late)
         except _INVALID as error:
             raise ProposalDropped(_cannot_evaluate(core, error)) from error
+        if may_skip_log and not (plan.writes or plan.receipts) and self._may_skip_log(kind, value):
+            return Appended(core.log.last_index, plan.taken, plan.entry)
         index = core.propose(plan.entry, timestamp=now, context=context)
         self._add_to_overlay(index, plan)
-        return index, plan.taken
+        return Appended(index, plan.taken)
+
+    def _may_skip_log(self, kind: str, value: Any) -> bool:
+        if kind == "many":
+            return all([self._requests.may_skip_log(part[-1]) for part in value])
+        return kind == "request" and self._requests.may_skip_log(value)
 
     # --- the overlay -----------------------------------------------------------------------------
 
@@ -126,16 +168,16 @@ class Evaluator:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def _plan(self, core: RaftCore, request: bytes, wall: int, is_late: Callable[[], bool]) -> _Plan:
-        identity, kind, fields, value = decode(request)
+    def _plan(self, core: RaftCore, request: _Request, wall: int, is_late: Callable[[], bool]) -> _Plan:
+        identity, kind, fields, value, digests = request
         if not self.state.is_enabled:
             raise ValueError("the log has no entry that enables it")
         if kind == "many":
-            return self._plan_many(core, identity, value, digests_in(request), wall, is_late)
+            return self._plan_many(core, identity, value, digests, wall, is_late)
         key, now = None, 0
         limit = core.config.max_bytes
         if fields is not None:
-            key = _key_of(fields, digests_in(request), 0)
+            key = _key_of(fields, digests, 0)
             now = self._key_time(core, wall)
             if (answer := self._answer_for_key(kind, key, now, {}, limit)) is not None:
                 verdict, text, first_index = answer

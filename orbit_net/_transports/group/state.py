@@ -135,6 +135,11 @@ class SystemState:
         self._stamped(now)
 
 
+def unlogged_outcome(index: int, entry: bytes) -> Outcome | KeyedCommand | None:
+    """Return the outcome of an entry that changes nothing, and so is the same on any replica."""
+    return SystemState().apply(index, entry)
+
+
 def _stored(result: Any) -> str:
     """Return a result's JSON, or nothing if a repetition could not get an equal value."""
     try:

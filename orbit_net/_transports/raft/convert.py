@@ -302,6 +302,7 @@ def forward_to_proto(request: ForwardRequest) -> PeerMessageProto:
             for data, context in request.commands
         ],
         read=request.is_read,
+        accepts_unlogged=request.accepts_unlogged,
     )
     return PeerMessageProto(forward_request=message)
 
@@ -314,7 +315,9 @@ def forward_from_proto(message: ForwardRequestProto, target: str) -> ForwardRequ
     sender = node_name(message.member_id)
     if sender == target:
         raise DecodeError(f"a forwarded Raft request names its receiver, {target}, as the sender")
-    return ForwardRequest(message.term, sender, target, message.session, message.number, commands, message.read)
+    return ForwardRequest(
+        message.term, sender, target, message.session, message.number, commands, message.read, message.accepts_unlogged
+    )
 
 
 def _forward_response_to_proto(response: ForwardResponse) -> ForwardResponseProto:
@@ -326,6 +329,7 @@ def _forward_response_to_proto(response: ForwardResponse) -> ForwardResponseProt
         refusal=response.refusal,
         taken=response.taken,
         sharing=_SHARES_ALL,
+        unlogged=response.unlogged.decode(),
     )
 
 
@@ -339,7 +343,8 @@ def forward_response_from_proto(message: PeerMessageProto) -> ForwardResponse:
     if not (outcomes or refusal or response.sharing):  # a handshake, whose leader could not evaluate a shared request
         refusal = "the leader runs orbit_net 0.13 or older: upgrade it to 0.14 first"
     shares_keys = response.sharing >= _SHARES_ALL
-    return ForwardResponse(response.session, response.number, outcomes, refusal, response.taken, shares_keys)
+    unlogged = response.unlogged.encode()
+    return ForwardResponse(response.session, response.number, outcomes, refusal, response.taken, shares_keys, unlogged)
 
 
 def outcome_query_to_proto(query: OutcomeQuery) -> PeerMessageProto:

@@ -29,6 +29,9 @@ and no other caller has it. So only a timeout or a snapshot leaves the outcome o
 Consecutive *parts* of a batch become one system request, and so share an entry, as far as the leader's last response
 allows. The leader may take only the first ones. The rest is queued again, like rejected commands.
 
+A request that changes nothing may get no entry. Its response then has the outcome, which the leader has confirmed. Like
+a read, it ends once this node has applied the entries that it has seen.
+
 A leader sends its requests to itself, so a change of role needs no further rule.
 """
 
@@ -37,9 +40,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_net._transports.group.entries import ENVELOPE, MARK, identity_of
+from orbit_net._transports.group.state import unlogged_outcome
 from orbit_net._transports.raft.applying.unknown_outcome import after_sending
 from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net._transports.raft.forwarding.messages import ForwardRequest
@@ -84,6 +88,13 @@ class _Batch:
     """Whether ``results`` may lack such an entry."""
 
 
+class _Confirmed(NamedTuple):
+    """The ``result`` of a read, which its caller gets once ``log_index`` is applied."""
+
+    log_index: int
+    result: Any
+
+
 class ForwardingCore:
     """Tracks the proposals and reads of one node, and completes their waiters. It only reads ``raft``."""
 
@@ -98,7 +109,7 @@ class ForwardingCore:
         self._appended: dict[tuple[int, int], tuple[PendingRequest, bytes]] = {}  # by term and index
         self._queued_reads: dict[PendingRequest, int] = {}
         self._sent_reads: _Batch | None = None
-        self._confirmed_reads: dict[PendingRequest, int] = {}
+        self._confirmed_reads: dict[PendingRequest, _Confirmed] = {}
         self._handshake: _Batch | None = None
         self._accepted_term = 0  # the term whose leader has accepted the handshake
         self._shares_keys = True
@@ -193,8 +204,8 @@ class ForwardingCore:
     def poll(self, now: float) -> list[ForwardRequest]:
         """Complete the reads whose index is applied, and return the requests to send now."""
         if self._confirmed_reads:
-            for call in [call for call, index in self._confirmed_reads.items() if index <= self._applied]:
-                call.succeed(self._confirmed_reads.pop(call))
+            for call in [call for call, read in self._confirmed_reads.items() if read.log_index <= self._applied]:
+                call.succeed(self._confirmed_reads.pop(call).result)
         if not (self._queued or self._queued_reads or self._sent or self._sent_reads):
             return []
         raft = self._raft
@@ -304,7 +315,9 @@ class ForwardingCore:
             if error:
                 call.fail(ProposalDropped(error))
             elif request.is_read:
-                self._confirmed_reads[call] = index
+                self._confirmed_reads[call] = _Confirmed(index, index)
+            elif response.unlogged:
+                self._confirmed_reads[call] = _Confirmed(index, unlogged_outcome(index, response.unlogged))
             elif index:
                 self._expect(call, batch, index, request.commands[position][0])
             else:

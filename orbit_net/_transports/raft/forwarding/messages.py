@@ -16,6 +16,7 @@ class ForwardRequest:
     """Commands, or a request for a read index, for the leader of ``term`` only. With neither it is a handshake.
 
     ``session`` is random for each start of the sender, and ``number`` increases within a session.
+    ``accepts_unlogged`` is false for a member of 0.14.0, which needs an entry for each command.
     """
 
     term: int
@@ -25,6 +26,7 @@ class ForwardRequest:
     number: int
     commands: Sequence[tuple[bytes, Context]] = field(default=(), repr=False)
     is_read: bool = False
+    accepts_unlogged: bool = True
 
 
 @dataclass(slots=True)
@@ -36,6 +38,9 @@ class ForwardResponse:
 
     ``taken`` is the number of parts in the last appended entry, if that has left others. ``shares_keys`` is false if
     the leader rejects a shared request with idempotency keys, as 0.14.0 does until every member has connected to it.
+
+    ``unlogged`` is the entry of the only command, if that has changed nothing and was not appended. The index of its
+    outcome is then that of the last entry that it has seen.
     """
 
     session: int = field(repr=False)
@@ -44,3 +49,4 @@ class ForwardResponse:
     refusal: str = ""
     taken: int = 0
     shares_keys: bool = True
+    unlogged: bytes = field(default=b"", repr=False)

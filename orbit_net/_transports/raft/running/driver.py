@@ -17,6 +17,7 @@ from orbit_net._base.log.rate_limit import OUTAGE, LogRateLimiter
 from orbit_net._base.observe.topics import observed
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.group.entries import MARK
+from orbit_net._transports.group.evaluator import Appended
 from orbit_net._transports.raft.applying.applier import Applier, MachineFailed
 from orbit_net._transports.raft.applying.outcome_exchange import OutcomeExchange
 from orbit_net._transports.raft.applying.waiters import PendingRequest, Waiters
@@ -169,8 +170,7 @@ class Driver:
         waiter = PendingRequest()
 
         def append() -> None:
-            index, _ = self.append(command)
-            self.waiters.expect(waiter, index, self.core.term)
+            self.waiters.expect(waiter, self.append(command).log_index, self.core.term)
 
         self._enqueue(append, waiter)
         return waiter
@@ -181,20 +181,22 @@ class Driver:
         waiter = report.proposal()
 
         def append() -> None:
-            index, _ = self.append(command, waiter.context)
-            self.waiters.expect(waiter, index, self.core.term)
+            self.waiters.expect(waiter, self.append(command, waiter.context).log_index, self.core.term)
             report.appended(waiter)
 
         self._enqueue(append, waiter)
         return waiter
 
-    def append(self, command: bytes, context: Context = (), is_late: Callable[[], bool] = bool) -> tuple[int, int]:
+    def append(
+        self, command: bytes, context: Context = (), is_late: Callable[[], bool] = bool, *, may_skip_log: bool = False
+    ) -> Appended:
         """Append a command to the leader's log inside a turn. Returns and raises like :meth:`Evaluator.append`."""
         if not self._applier.has_had_command and self.is_leader:
             self._machines.check(command, self.core.log.membership.members)
         if not command.startswith(MARK):
-            return self.core.propose(command, timestamp=_now(), context=context), 0
-        return self.evaluator.append(self.core, self._applier.index, command, _now(), context, is_late)
+            return Appended(self.core.propose(command, timestamp=_now(), context=context))
+        applied = self._applier.index
+        return self.evaluator.append(self.core, applied, command, _now(), context, is_late, may_skip_log=may_skip_log)
 
     def defers(self, action: Callable[[], None], waiter: PendingRequest | None = None) -> bool:
         """Keep a request for a later turn, and return True, until a new cluster has committed its first entry.

@@ -122,6 +122,9 @@ class ForwardRequestProto(_pb.Message, name="orbit.consensus.ForwardRequestProto
     read: "bool" = _pb.declare(6, "bool")
     """True for a request for a read index."""
 
+    accepts_unlogged: "bool" = _pb.declare(7, "bool")
+    """True if the member reads `unlogged` in the response."""
+
 
 @_pb.dataclass
 class ForwardResponseProto(_pb.Message, name="orbit.consensus.ForwardResponseProto", pool=default_message_pool):
@@ -147,6 +150,11 @@ class ForwardResponseProto(_pb.Message, name="orbit.consensus.ForwardResponsePro
 
     sharing: "int" = _pb.declare(7, "uint32")
     """The parts that may share an entry: all (2), or under a leader of 0.14.0 only those without an idempotency key (1)."""
+
+    unlogged: "str" = _pb.declare(8, "string")
+    """The entry of the only command, if that has changed nothing and was not appended. Its index is then that of the last
+    entry that it has seen, which is committed. A majority has confirmed the leader's term since the evaluation.
+    """
 
 
 @_pb.dataclass
@@ -397,23 +405,24 @@ _pb.register_files(
         b"\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context"
         b"\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08la"
         b"stTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembership\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04"
-        b"data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09memb"
+        b"data\"\xf1\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09memb"
         b"er_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 \x01(\x06R\x07session\x12\x16\x0a\x06num"
         b"ber\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2\x1e.orbit.consensus.LogEntryProtoR"
-        b"\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\xb2\x02\x0a\x14ForwardResponseProto\x12\x18\x0a"
-        b"\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07"
-        b"indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponse"
-        b"Proto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x12\x14\x0a\x05taken\x18"
-        b"\x06 \x01(\x0dR\x05taken\x12\x18\x0a\x07sharing\x18\x07 \x01(\x0dR\x07sharing\x1a9\x0a\x0bErrorsEntry\x12"
-        b"\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\"F\x0a"
-        b"\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 "
-        b"\x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08membe"
-        b"rId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09lastInd"
-        b"ex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06rai"
-        b"sed2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit."
-        b"consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.or"
-        b"bit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orb"
-        b"it.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto"
-        b"\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06proto3",
+        b"\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\x12)\x0a\x10accepts_unlogged\x18\x07 \x01(\x08R"
+        b"\x0facceptsUnlogged\"\xce\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R\x07sessi"
+        b"on\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07indexes"
+        b"\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18"
+        b"\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x12\x14\x0a\x05taken\x18\x06 \x01(\x0dR\x05taken\x12\x18\x0a"
+        b"\x07sharing\x18\x07 \x01(\x0dR\x07sharing\x12\x1a\x0a\x08unlogged\x18\x08 \x01(\x09R\x08unlogged\x1a9\x0a"
+        b"\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05valu"
+        b"e:\x028\x01\"F\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a"
+        b"\x05index\x18\x02 \x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 "
+        b"\x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 "
+        b"\x01(\x04R\x09lastIndex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18"
+        b"\x05 \x03(\x04R\x06raised2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteReq"
+        b"uestProto\x1a\".orbit.consensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntri"
+        b"esRequestProto\x1a+.orbit.consensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.Pee"
+        b"rMessageProto\x1a!.orbit.consensus.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consens"
+        b"us.SnapshotChunkProto\x1a+.orbit.consensus.AppendEntriesResponseProto(\x01b\x06proto3",
     },
 )

@@ -46,24 +46,25 @@ FILES: tuple[bytes, ...] = (
     b"nkProto\x12\x12\x0a\x04term\x18\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09leader_id\x18\x02 \x01(\x09R\x08leaderId"
     b"\x12\x18\x0a\x07context\x18\x03 \x01(\x04R\x07context\x12\x1d\x0a\x0alast_index\x18\x04 \x01(\x04R\x09lastIndex"
     b"\x12\x1b\x0a\x09last_term\x18\x05 \x01(\x04R\x08lastTerm\x12\x1e\x0a\x0amembership\x18\x06 \x01(\x0cR\x0amembers"
-    b"hip\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xc6\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18"
+    b"hip\x12\x12\x0a\x04data\x18\x07 \x01(\x0cR\x04data\"\xf1\x01\x0a\x13ForwardRequestProto\x12\x12\x0a\x04term\x18"
     b"\x01 \x01(\x04R\x04term\x12\x1b\x0a\x09member_id\x18\x02 \x01(\x09R\x08memberId\x12\x18\x0a\x07session\x18\x03 "
     b"\x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x04 \x01(\x04R\x06number\x128\x0a\x07entries\x18\x05 \x03(\x0b2"
-    b"\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\"\xb2\x02\x0a\x14F"
-    b"orwardResponseProto\x12\x18\x0a\x07session\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04"
-    b"R\x06number\x12\x18\x0a\x07indexes\x18\x03 \x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.co"
-    b"nsensus.ForwardResponseProto.ErrorsEntryR\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x12\x14"
-    b"\x0a\x05taken\x18\x06 \x01(\x0dR\x05taken\x12\x18\x0a\x07sharing\x18\x07 \x01(\x0dR\x07sharing\x1a9\x0a\x0bError"
-    b"sEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05value:\x028\x01\""
-    b"F\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05index\x18\x02 "
-    b"\x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId"
-    b"\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09lastIndex\x12"
-    b"\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06raised2\x8c"
-    b"\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.consensus.Vo"
-    b"teResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.consensus.Ap"
-    b"pendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consensus.PeerMes"
-    b"sageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.consensus.App"
-    b"endEntriesResponseProto(\x01b\x06proto3",
+    b"\x1e.orbit.consensus.LogEntryProtoR\x07entries\x12\x12\x0a\x04read\x18\x06 \x01(\x08R\x04read\x12)\x0a\x10accept"
+    b"s_unlogged\x18\x07 \x01(\x08R\x0facceptsUnlogged\"\xce\x02\x0a\x14ForwardResponseProto\x12\x18\x0a\x07session"
+    b"\x18\x01 \x01(\x06R\x07session\x12\x16\x0a\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\x0a\x07indexes\x18\x03"
+    b" \x03(\x04R\x07indexes\x12I\x0a\x06errors\x18\x04 \x03(\x0b21.orbit.consensus.ForwardResponseProto.ErrorsEntryR"
+    b"\x06errors\x12\x18\x0a\x07refusal\x18\x05 \x01(\x09R\x07refusal\x12\x14\x0a\x05taken\x18\x06 \x01(\x0dR\x05taken"
+    b"\x12\x18\x0a\x07sharing\x18\x07 \x01(\x0dR\x07sharing\x12\x1a\x0a\x08unlogged\x18\x08 \x01(\x09R\x08unlogged\x1a"
+    b"9\x0a\x0bErrorsEntry\x12\x10\x0a\x03key\x18\x01 \x01(\x0dR\x03key\x12\x14\x0a\x05value\x18\x02 \x01(\x09R\x05val"
+    b"ue:\x028\x01\"F\x0a\x11OutcomeQueryProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09R\x08memberId\x12\x14\x0a\x05"
+    b"index\x18\x02 \x01(\x04R\x05index\"\x9d\x01\x0a\x12OutcomeReportProto\x12\x1b\x0a\x09member_id\x18\x01 \x01(\x09"
+    b"R\x08memberId\x12\x14\x0a\x05index\x18\x02 \x01(\x04R\x05index\x12\x1d\x0a\x0alast_index\x18\x03 \x01(\x04R\x09l"
+    b"astIndex\x12\x1d\x0a\x0aknown_from\x18\x04 \x01(\x04R\x09knownFrom\x12\x16\x0a\x06raised\x18\x05 \x03(\x04R\x06r"
+    b"aised2\x8c\x03\x0a\x0dRaftConsensus\x12T\x0a\x0bRequestVote\x12!.orbit.consensus.VoteRequestProto\x1a\".orbit.co"
+    b"nsensus.VoteResponseProto\x12h\x0a\x0dAppendEntries\x12*.orbit.consensus.AppendEntriesRequestProto\x1a+.orbit.co"
+    b"nsensus.AppendEntriesResponseProto\x12T\x0a\x08Exchange\x12!.orbit.consensus.PeerMessageProto\x1a!.orbit.consens"
+    b"us.PeerMessageProto(\x010\x01\x12e\x0a\x0fInstallSnapshot\x12#.orbit.consensus.SnapshotChunkProto\x1a+.orbit.con"
+    b"sensus.AppendEntriesResponseProto(\x01b\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -138,6 +139,7 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.ForwardRequestProto.number': 'Increases within a session. The leader appends commands only if it is higher than that of the last ones.',
     'orbit.consensus.ForwardRequestProto.entries': 'The commands. Only `command` and `context` are read.',
     'orbit.consensus.ForwardRequestProto.read': 'True for a request for a read index.',
+    'orbit.consensus.ForwardRequestProto.accepts_unlogged': 'True if the member reads `unlogged` in the response.',
     'orbit.consensus.ForwardResponseProto': 'The response to a forwarded request.',
     'orbit.consensus.ForwardResponseProto.session': "The request's session.",
     'orbit.consensus.ForwardResponseProto.number': "The request's number.",
@@ -146,6 +148,7 @@ COMMENTS: dict[str, str] = {
     'orbit.consensus.ForwardResponseProto.refusal': 'Why the whole request was rejected; empty if it was not.',
     'orbit.consensus.ForwardResponseProto.taken': 'If the last appended command had many parts, and its entry has only the first ones: their number.',
     'orbit.consensus.ForwardResponseProto.sharing': 'The parts that may share an entry: all (2), or under a leader of 0.14.0 only those without an idempotency key (1).',
+    'orbit.consensus.ForwardResponseProto.unlogged': "The entry of the only command, if that has changed nothing and was not appended. Its index is then that of the last\nentry that it has seen, which is committed. A majority has confirmed the leader's term since the evaluation.",
     'orbit.consensus.OutcomeQueryProto': "A member whose state machine has failed at an entry asks whether the receiver's has too. The response waits until the\nreceiver has reached that entry. Index 0 requests all entries that have failed, and is answered immediately.",
     'orbit.consensus.OutcomeQueryProto.member_id': 'The asking member.',
     'orbit.consensus.OutcomeQueryProto.index': 'The log index of the entry.',
