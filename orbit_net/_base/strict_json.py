@@ -51,6 +51,13 @@ def read_json(text: str | bytes, *, allow_nan: bool = False, keep_digits: bool =
     ``allow_nan`` accepts ``NaN`` and the infinities, which Raft logs and snapshots of format 1 may contain. With
     ``keep_digits``, a number that a float would round is a :class:`LongNumber`.
     """
+    if type(text) is str and len(text) <= _SHALLOW and not (allow_nan or keep_digits):  # hot path
+        try:
+            value, end = _scan(text, 0)
+            if end == len(text):
+                return value
+        except (StopIteration, RecursionError):
+            pass
     text = text if isinstance(text, str) else str(text, "utf-8")
     decoder = _LENIENT if allow_nan else _DECODER
     if keep_digits:
@@ -184,6 +191,7 @@ def _digits(number: str) -> str:
 
 
 _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)
+_scan: Final = _DECODER.scan_once
 _LENIENT: Final[Any] = json.JSONDecoder()
 _KEEPING_DIGITS: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=number_of)
 

@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, get_args, get_origin
 
-from orbit_net._actors.actor_type import REENTRANT, MethodParameters, is_typed
+from orbit_net._actors.actor_type import REENTRANT, MethodParameters, is_typed, name_of
 from orbit_net._actors.classes.encoding.classes import hints_of, is_message
 from orbit_net._actors.classes.encoding.conversion import IGNORE_UNKNOWN, Converter, Mismatch, visiting, within
 from orbit_net._actors.classes.encoding.leaves import leaves_of
@@ -28,6 +28,23 @@ if TYPE_CHECKING:
 
 TRANSACTIONAL: Final = "__orbit_transactional__"
 _CACHED: Final = "__orbit_schema__"
+
+
+class _Conversion(NamedTuple):
+    """One direction of a parameter's converter."""
+
+    name: str
+    plain: type | None
+    convert: Callable[[Any], Any]
+
+
+def _converted(conversions: Sequence[_Conversion], values: Sequence[Any]) -> list[Any]:
+    converted = list(values)
+    for index, value in enumerate(values):
+        name, plain, convert = conversions[index]
+        if type(value) is not plain:
+            converted[index] = within(name, convert, value)
+    return converted
 
 
 class MethodDefinition:
@@ -61,8 +78,8 @@ class MethodDefinition:
 
         self._placed: list[tuple[str, Converter]] = []
         self._named: dict[str, Converter] = {}
-        self._more_placed = "", strict.of(Any)
-        self._more_named = strict.of(Any)
+        self._more_named = Converters(exact=exact, sent=sent).of(Any)
+        self._more_placed = "", self._more_named
         self._defaults: dict[str, Any] = {}
         for parameter in list(parameters.signature.parameters.values())[1:]:
             name = parameter.name
@@ -77,14 +94,22 @@ class MethodDefinition:
                 if parameter.kind is not Parameter.KEYWORD_ONLY:
                     self._placed.append((name, self._named[name]))
         self.positional_names = [name for name, _ in self._placed]
-        self._plain = [one.plain for _, one in self._placed]
+        self.plain_types = [one.plain for _, one in self._placed]
+        """Positional arguments of exactly these types are their own JSON values."""
+        self._encoders = [_Conversion(name, one.plain, one.encode) for name, one in self._placed]
+        self._decoders = [_Conversion(name, one.plain, one.decode) for name, one in self._placed]
+        self.takes_any = strict.is_unbounded
+        """Whether the JSON value of an argument may be, or refer to, an object of the sender."""
         self.has_defaults = bool(self._defaults)
         self.has_classes = strict.has_classes
         """Whether an argument has a class, which may gain fields."""
         self.has_decimals = strict.has_decimals
         results = Converters(sent=sent)
-        self._encode_result, self._decode_result, self.plain_result, _ = converter("return", results)
+        self._encode_result, self._decode_result, self.plain_result, *_ = converter("return", results)
         self.returns_classes = results.has_classes
+        self.returns_any = results.is_unbounded
+        self.tags_of_untagged = "null" if self.has_classes or self.returns_classes else ""
+        """The ``tags`` in the header of a proxy's call whose arguments have none."""
 
     @cached_property
     def sent(self) -> MethodDefinition:
@@ -121,17 +146,19 @@ class MethodDefinition:
 
     def encode(self, positional: Sequence[Any], named: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Convert arguments that fit the signature to JSON values."""
-        return self._convert(0, positional, named)
+        if named or len(positional) > len(self._encoders):
+            return self._convert(0, positional, named)
+        return _converted(self._encoders, positional), {}
 
     def decode(self, positional: Sequence[Any], named: Mapping[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """Convert JSON values that fit the signature to arguments."""
-        return self._convert(1, positional, named)
+        if named or len(positional) > len(self._decoders):
+            return self._convert(1, positional, named)
+        return _converted(self._decoders, positional), {}
 
     def _convert(
         self, direction: int, positional: Sequence[Any], named: Mapping[str, Any]
     ) -> tuple[list[Any], dict[str, Any]]:
-        if not named and [*map(type, positional)] == self._plain:
-            return list(positional), {}
         placed = []
         for index, value in enumerate(positional):
             name, converter = self._placed[index] if index < len(self._placed) else self._more_placed
@@ -164,6 +191,7 @@ class ActorDefinition:
     def __init__(self, actor_class: Any) -> None:
         self.actor_class = actor_class
         kind = state_type_of(actor_class)
+        self.name = name_of(actor_class)
         self.stateful = kind is not None
         self.version: int = actor_class.schema_version
         self.gaps: Sequence[GapCheck] = ()

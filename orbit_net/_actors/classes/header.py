@@ -16,7 +16,8 @@ record what their JSON does not show, such as an object's class.
 from __future__ import annotations
 
 from json.encoder import encode_basestring_ascii as quote
-from typing import Any, Final, NamedTuple
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.common.idempotency import MAX_KEY
@@ -77,8 +78,12 @@ class Header(NamedTuple):
 
 
 NO_HEADER: Final = Header()
+FROM_PROXY: Final = Header(tags="null")
+"""The least header of a caller that reads marked results."""
 _RARE: Final = NO_HEADER[3:]
-_TYPES: Final[tuple[Any, ...]] = tuple(map(type, NO_HEADER[:-1]))
+_TYPES: Final = [*map(type, NO_HEADER)]
+_names: Final = attrgetter("slot", "key", "transaction", "clock", "origin")
+_numbers: Final = attrgetter("sequence", "sent", "started", "longest", "attempt")
 
 
 def read_header(text: str) -> Header:
@@ -86,15 +91,15 @@ def read_header(text: str) -> Header:
     items = read_json(text)
     if not isinstance(items, list):
         raise ValueError("it is not an array")
-    if len(items) == 3:  # the usual header, for which the loop below would be a twentieth of the call
+    if len(items) == 3:  # hot path: the usual header
         slot, sequence, sent = items
         is_typed = type(slot) is str and type(sequence) is type(sent) is int
         if is_typed and len(slot) <= MAX_KEY and 0 <= sequence | sent < 1 << 63:
             return Header(slot, sequence, sent)
-    for item, kind in zip(items, _TYPES, strict=False):
-        if type(item) is not kind or (len(item) > MAX_KEY if kind is str else not 0 <= item < 1 << 63):
-            raise ValueError("an item has the wrong type or size")
     header = Header(*items[: len(NO_HEADER)])
-    if type(header.tags) is not str:
+    if [*map(type, header)] != _TYPES or max(map(len, _names(header))) > MAX_KEY:
+        raise ValueError("an item has the wrong type or size")
+    numbers = _numbers(header)
+    if min(numbers) < 0 or max(numbers) >= 1 << 63:
         raise ValueError("an item has the wrong type or size")
     return header

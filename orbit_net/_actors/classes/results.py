@@ -16,6 +16,7 @@ A union's member names its class in the JSON. The other tags, such as time zones
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -25,6 +26,7 @@ from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, visiting
 from orbit_net._actors.classes.encoding.scalars import accepting_offsets
 from orbit_net._actors.classes.encoding.trailer import trailer_of
+from orbit_net._actors.classes.header import FROM_PROXY
 from orbit_net._actors.classes.schema.schemas import STATE_SHAPE, digest, shape_of_result, states_in_result
 from orbit_net._base.strict_json import write_value_json
 
@@ -54,27 +56,55 @@ class ResultShape(NamedTuple):
     text: str
 
 
+@dataclass(slots=True)
+class Passed:
+    """The JSON value of a result for a caller in the same step. No other object refers to a mutable part of it."""
+
+    value: Any
+
+
 def result_text(
     definition: ActorDefinition, method: MethodDefinition, value: Any, header: Header, unknown: UnknownFields | None
 ) -> str:
     """Return the JSON of a result for the sender of ``header``. Raises :class:`Mismatch`."""
     is_marked = method.returns_classes and bool(header.tags)
     before = tags.latest[0]
-    trailer = ""
     if type(value) is method.plain_result:
         written = value
     elif method.returns_classes and not is_marked:  # this caller takes the JSON as it is, and builds no object from it
         written = method.encode_result(value)
+        before = tags.latest[0]
+    elif unknown is not None and unknown.keeps_unknown():
+        written = visiting(unknown, method.sent.encode_result, value)
     else:
-        if unknown is not None and unknown.keeps_unknown():
-            written = visiting(unknown, method.sent.encode_result, value)
-        else:
-            written = method.sent.encode_result(value)
-        if tags.latest[0] is not before:
-            written = tags.inlined(written) if is_marked else written
-            trailer = trailer_of(tags.tags_of(written, tuples=False))
+        written = method.sent.encode_result(value)
+    return _text_of(definition, method, written, is_marked=is_marked, has_tags=tags.latest[0] is not before)
+
+
+def passed_result(
+    definition: ActorDefinition, method: MethodDefinition, value: Any, unknown: UnknownFields | None
+) -> Passed | str:
+    """Return a result for a proxy of the same class in the same step. It needs text only where that changes it."""
+    if type(value) is method.plain_result:
+        return Passed(value)
+    if method.returns_any or (unknown is not None and unknown.keeps_unknown()):
+        return result_text(definition, method, value, FROM_PROXY, unknown)
+    before = tags.latest[0]
+    written = method.sent.encode_result(value)
+    if tags.latest[0] is before:
+        return Passed(written)
+    return _text_of(definition, method, written, is_marked=method.returns_classes, has_tags=True)
+
+
+def _text_of(
+    definition: ActorDefinition, method: MethodDefinition, written: Any, *, is_marked: bool, has_tags: bool
+) -> str:
+    trailer = ""
+    if has_tags:
+        written = tags.inlined(written) if is_marked else written
+        trailer = trailer_of(tags.tags_of(written, tuples=False))
     try:
-        text = write_value_json(written)
+        text = write_value_json(written, may_be_deep=method.returns_any)
     except ValueError as error:
         raise Mismatch(str(error), "result") from None
     if is_marked:

@@ -68,10 +68,11 @@ class StateIterator:
         return self
 
     async def __anext__(self) -> tuple[PlainKey, Any]:
-        self._breaks = self._breaks or Breaks()
+        if self._breaks is None:
+            self._breaks = Breaks()
         if self._rows and self._breaks.is_due():
             await self._breaks.take()
-        if not await self.fill():
+        if not (self._rows or await self.fill()):
             raise StopAsyncIteration
         return self.take()
 

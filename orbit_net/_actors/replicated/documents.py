@@ -52,10 +52,10 @@ class Documents:
         """Return a row's document. Raises :class:`NewerSchema`, :class:`Mismatch` or the error of an upgrade step."""
         if text is None:
             return EMPTY
-        cached = self._cache_for(text).get(row)
+        cached = self._small.get(row) if len(text) <= _SMALL else self._large.get(row)
         if cached is not None and cached.text == text:  # the text tells, since an uncommitted write may be lost
             return cached.document
-        stored = parse_record(text.encode())
+        stored = parse_record(text)
         with expecting_document():
             version = int(stored["schema"])
         # Reminders without a state need no conversion, so any version can read them.

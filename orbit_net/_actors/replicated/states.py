@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from itertools import accumulate
+from operator import add
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
@@ -90,14 +93,14 @@ class Scan:
     async def next_page(self) -> Page:
         """Return the next rows, and whether they are the last."""
         await Pace().pause()
-        page: list[Row] = []
-        size = 0
-        while self._next < len(self.rows) and len(page) < _PAGE_ROWS and size < _PAGE_TEXT:
-            row = self.rows[self._next]
-            text = self._texts[self._next]
-            page.append((self._form.id_in(row), self._form.record_text(text)))
-            size += len(row) + len(text)
-            self._next += 1
+        end = self._next + _PAGE_ROWS
+        rows = self.rows[self._next : end]
+        texts = self._texts[self._next : end]
+        sizes = list(accumulate(map(add, map(len, rows), map(len, texts))))
+        count = min(bisect_left(sizes, _PAGE_TEXT) + 1, len(rows))
+        ids = map(self._form.id_in, rows[:count])
+        page: list[Row] = list(zip(ids, map(self._form.record_text, texts[:count]), strict=True))
+        self._next += count
         if self._next == len(self.rows):  # a reader need not close its scan, so release the rows now
             self.rows = []
             self._texts = []

@@ -11,13 +11,17 @@ from orbit_net.errors import ConfigurationError
 from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey
 
 _PLAIN: Final = re.compile(r"[\w.~@:+=,-]*").fullmatch
+_NEEDS_NO_QUOTES: Final = re.compile(r"[\w.~@:+=,-]*+/[\w.~@:+=,-]*+", re.ASCII).fullmatch
 
 
 def id_of(reference: AddressableReference) -> str:
     """Return an actor's ID in the store: ``Type/text``, ``Type/#64-bit``, ``Type/##32-bit``, or ``Type``."""
-    name, key = _quoted(reference.addressable_type), reference.key
+    name = reference.addressable_type
+    key = reference.key
     if isinstance(key, StringKey):
-        return f"{name}/{_quoted(key.key)}"
+        text = f"{name}/{key.key}"
+        return text if _NEEDS_NO_QUOTES(text) else f"{_quoted(name)}/{_quoted(key.key)}"
+    name = _quoted(name)
     return name if isinstance(key, NoKey) else f"{name}/{'#' if isinstance(key, Int64Key) else '##'}{key.key}"
 
 

@@ -141,6 +141,9 @@ class KeyIterator:
 
 def plain_key(actor: str) -> PlainKey:
     """Return the key in an actor's ID, as a program passes it."""
+    _, slash, text = actor.partition("/")
+    if slash and "%" not in text and "#" not in text:  # hot path: a string without escapes
+        return text
     key = reference_of(actor).key
     # A plain integer would name the actor with the 64-bit key.
     return key if isinstance(key, Int32Key) else getattr(key, "key", None)

@@ -81,16 +81,29 @@ class Layout:
     defaults: Callable[[], Mapping[str, Any]] = field(default=dict)
 
 
+class Inline(NamedTuple):
+    """Source code that converts the usual value ``{0}`` in either direction: if ``test`` holds, to ``result``.
+
+    It may use ``isfinite``, and ``{1}``, which is a function that returns whether all given types are ``item``.
+    """
+
+    test: str
+    result: str = "{0}"
+    item: type | None = None
+
+
 class Converter(NamedTuple):
     """The two directions for one annotation. Both raise :class:`Mismatch`.
 
-    Both return a value of exactly the type ``plain`` unchanged, so they need not be called for it.
+    Both return a value of exactly the type ``plain`` unchanged, so they need not be called for it. A compiled
+    converter uses ``inline`` in the same way.
     """
 
     encode: Callable[[Any], Any]
     decode: Callable[[Any], Any]
     plain: type | None = None
     layout: Layout | None = None
+    inline: Inline | None = None
 
 
 class Visitor:

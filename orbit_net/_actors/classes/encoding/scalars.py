@@ -13,7 +13,15 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from orbit_net._actors.classes.encoding import tags
-from orbit_net._actors.classes.encoding.conversion import Converter, Mismatch, checked, visitor, within, zone_name
+from orbit_net._actors.classes.encoding.conversion import (
+    Converter,
+    Inline,
+    Mismatch,
+    checked,
+    visitor,
+    within,
+    zone_name,
+)
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import LongNumber, write_json
 
@@ -191,6 +199,7 @@ def _floats(convert: Callable[[Any], float]) -> Callable[[Any], Any]:
     return lambda value: value if type(value) is float and isfinite(value) else check(value)
 
 
+_FINITE: Final = Inline("type({0}) is float and isfinite({0})")
 _read_float: Final = _floats(_float)
 _read_seconds: Final = checked("number of seconds", (int, float), lambda seconds: timedelta(seconds=seconds))
 
@@ -199,7 +208,7 @@ SCALARS: Final[Mapping[Any, Converter]] = {
     **dict.fromkeys((None, NoneType), _plain(NoneType)),
     bool: _plain(bool),
     int: _plain(int, int.__int__),
-    float: Converter(_read_float, _read_float),
+    float: Converter(_read_float, _read_float, inline=_FINITE),
     str: _plain(str, str.__str__),
     bytes: Converter(
         checked("bytes", (bytes, bytearray), lambda value: b64encode(value).decode()),
@@ -224,6 +233,6 @@ SENT_SCALARS: Final[Mapping[Any, Converter]] = {
 STORED_SCALARS: Final[Mapping[Any, Converter]] = {
     **SENT_SCALARS,
     **dict.fromkeys((Any, object), Converter(_exact_json, _same)),
-    float: Converter(_floats(_exact_float), _floats(_exact_float)),
+    float: Converter(_floats(_exact_float), _floats(_exact_float), inline=_FINITE),
 }
 """For state: these reject a value that would be read as another."""

@@ -199,6 +199,13 @@ class StateCodec:
         """Return a new object for the JSON value of a record. The fields that the class lacks go to ``unknown``."""
         return visiting(unknown or UnknownFields(), within, "state", self._decode, data)
 
+    def copied(self, data: Any, unknown: Visitor) -> Any:
+        """Do what :meth:`decoded` does, for an ``unknown`` that needs to see only the objects with such fields."""
+        try:
+            return self._decode(data)  # a visitor would turn the compiled converters off
+        except (Mismatch, RecursionError):
+            return self.decoded(data, unknown)
+
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()
         state = self.decoded(data, unknown)
@@ -253,24 +260,27 @@ class WorkingState:
         self._watch: Watch | None = None
         self.replaced = False
         """Whether the turn has assigned the state as a whole."""
-        of_arguments = 0 if unknown is None else unknown.count()
-        is_watched = stored.defaults is _CONSTANT
-        if unknown is None and (is_watched or codec.has_constructors):
-            unknown = UnknownFields()
-        try:
-            self.value = codec.read(stored, unknown)
-        except Mismatch:
-            if unknown is not None:
-                raise
-            unknown = UnknownFields()
-            self.value = codec.read(stored, unknown)
-        if newer_fields and unknown is not None:
-            unknown.protect(newer_fields, start=of_arguments)
-        if is_watched and unknown is not None:
-            self._watch = Watch(unknown.objects)
-        self._derived = Derived(unknown.objects) if unknown is not None and codec.has_constructors else None
+        self._derived: Derived | None = None
         self.unknown = unknown
-        self._original = self.value
+        if unknown is None and stored.defaults is not _CONSTANT and not codec.has_constructors:
+            try:
+                self.value = self._original = codec.read(stored)  # hot path: no object needs tracking
+            except Mismatch:  # it may have unknown fields
+                pass
+            else:
+                return
+        self._read_tracked(unknown or UnknownFields(), newer_fields)
+
+    def _read_tracked(self, unknown: UnknownFields, newer_fields: Mapping[str, Collection[str]]) -> None:
+        of_arguments = unknown.count()
+        self.value = self._original = self._codec.read(self._stored, unknown)
+        self.unknown = unknown
+        if newer_fields:
+            unknown.protect(newer_fields, start=of_arguments)
+        if self._stored.defaults is _CONSTANT:
+            self._watch = Watch(unknown.objects)
+        if self._codec.has_constructors:
+            self._derived = Derived(unknown.objects)
 
     def changed(self, *, may_save: bool) -> StoredState | None:
         """Return the state if it has to be saved. Without ``may_save``, only if its content differs."""

@@ -33,6 +33,7 @@ from orbit_net._actors.classes.encoding.classes import (
 from orbit_net._actors.classes.encoding.conversion import (
     IGNORE_UNKNOWN,
     Converter,
+    Inline,
     Layout,
     Mismatch,
     below,
@@ -177,7 +178,7 @@ class Converters:
             first = next(index for index, kind in enumerate(kinds) if kind in (int, float, Decimal))
             kinds.insert(first, kinds.pop(kinds.index(int)))
         others = [self.of(kind, in_union=in_union or len(kinds) > 1) for kind in kinds]
-        encode, decode, plain, _ = others[0]
+        encode, decode, plain, *_ = others[0]
         if len(others) > 1:
             names = " | ".join(getattr(member, "__name__", str(member)) for member in members)
             labels = [*map(_label, kinds)]
@@ -243,7 +244,8 @@ def _like(factory: Callable[[], Any] | None, value: Any) -> Any:
 
 def _tagging(converter: Converter) -> Converter:
     """Return a converter that tags the JSON of a class with its name."""
-    encode, _, _, layout = converter
+    encode = converter.encode
+    layout = converter.layout
     if layout is None or not layout.name:
         return converter
 
@@ -309,7 +311,7 @@ def _collection(kind: type, item: Converter) -> Converter:
     unordered = kind in (set, frozenset)
     accepted = (set, frozenset) if unordered else (list, tuple)
     make = checked(kind.__name__, (list,), kind)
-    write, read, plain, _ = item
+    write, read, plain, *_ = item
 
     def encode(value: Any) -> Any:
         if not isinstance(value, accepted):
@@ -323,6 +325,10 @@ def _collection(kind: type, item: Converter) -> Converter:
         items = _items(read, plain, value) if value else []
         return items if kind is list else _distinct(make(items), items)
 
+    if kind is list and plain is not None:
+        return Converter(
+            encode, decode, inline=Inline("type({0}) is list and {1}(map(type, {0}))", "{0}.copy()", plain)
+        )
     return Converter(encode, decode)
 
 

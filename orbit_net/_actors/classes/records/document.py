@@ -53,6 +53,9 @@ FORMAT: Final = 1
 """A reader of this format ignores the fields that it does not know, so optional ones can be added."""
 ARCHIVED: Final = 2
 """Format 1, but most receipts are in a second record: see :mod:`archive`."""
+_MALFORMED: Final = ValueError, TypeError, KeyError, AttributeError
+_NO_RECEIPTS: Final = Receipts()
+_NO_DOCUMENT: Final = "it is not a JSON document of an actor"
 
 
 class Document(NamedTuple):
@@ -60,7 +63,7 @@ class Document(NamedTuple):
 
     state: StoredState | None = None
     reminders: Mapping[str, Reminder] = MappingProxyType({})
-    receipts: Receipts = Receipts()
+    receipts: Receipts = _NO_RECEIPTS
 
     @property
     def due(self) -> int | None:
@@ -79,10 +82,17 @@ class Document(NamedTuple):
     def text(self, schema_version: int) -> str:
         """Return the document as JSON."""
         state, reminders, receipts = self
-        body = "null" if state is None else f'{state.text},"tags":{state.tags}' if state.tags else state.text
+        if state is None:
+            body = "null"
+        elif state.tags:
+            body = f'{state.text},"tags":{state.tags}'
+        else:
+            body = state.text
         if reminders:
             body += f',"reminders":{write_unicode_json({name: one.fields() for name, one in reminders.items()})}'
-        return f'{{"format":{FORMAT},"schema":{schema_version},"state":{body}{receipts.fields()}}}'
+        if receipts is not _NO_RECEIPTS:
+            body += receipts.fields()
+        return f'{{"format":{FORMAT},"schema":{schema_version},"state":{body}}}'
 
 
 class Snapshot(NamedTuple):
@@ -121,23 +131,33 @@ def expecting_document() -> Iterator[None]:
         yield
     except Mismatch:
         raise
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise Mismatch("it is not a JSON document of an actor") from error
+    except _MALFORMED as error:
+        raise Mismatch(_NO_DOCUMENT) from error
 
 
-def parse_record(data: bytes) -> dict[str, Any]:
+def parse_record(data: bytes | str) -> dict[str, Any]:
     """Return the JSON object of a record. Raises :class:`Mismatch`."""
-    with expecting_document():
+    try:  # hot path: a scan reads each row, and a context manager would take longer than that
         stored: dict[str, Any] = read_json(data)
-        if stored["format"] not in (FORMAT, ARCHIVED):
-            raise Mismatch(f"it has format {stored['format']!r:.20}, and this release reads only 1 and 2")
+        version = stored["format"]
+    except _MALFORMED as error:
+        raise Mismatch(_NO_DOCUMENT) from error
+    if version not in (FORMAT, ARCHIVED):
+        raise Mismatch(f"it has format {version!r:.20}, and this release reads only 1 and 2")
     return stored
 
 
 def stored_state(stored: Mapping[str, Any]) -> tuple[Any, int]:
     """Return the tagged JSON of a parsed record's state, and its schema version. Raises :class:`Mismatch`."""
-    with expecting_document():
-        return with_tags(stored["state"], stored.get("tags")), int(stored["schema"])
+    try:
+        state = stored["state"]
+        if "tags" in stored:
+            state = with_tags(state, stored["tags"])
+        return state, int(stored["schema"])
+    except Mismatch:
+        raise
+    except _MALFORMED as error:
+        raise Mismatch(_NO_DOCUMENT) from error
 
 
 def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Document:
@@ -145,4 +165,6 @@ def read_document(stored: Mapping[str, Any], definition: ActorDefinition) -> Doc
     state, version = stored_state(stored)
     with expecting_document():
         reminders, receipts = read_reminders(stored), read_receipts(stored)
+    if receipts == _NO_RECEIPTS:  # as in a Raft group, which then need not look at them again
+        receipts = _NO_RECEIPTS
     return Document(None if state is None else definition.upgraded(state, version), reminders, receipts)

@@ -36,7 +36,7 @@ def _read_json(_actor: str, text: str) -> Any:
 
 def _read(definition: ActorDefinition, unknown: DroppedFields, actor: str, text: str) -> Any:
     try:
-        record = parse_record(text.encode())
+        record = parse_record(text)
         if "tags" in record:
             return accepting_offsets(_state_in, record, definition, unknown)
         return _state_in(record, definition, unknown)
@@ -52,4 +52,4 @@ def _state_in(record: dict[str, Any], definition: ActorDefinition, unknown: Drop
         raise Mismatch(f"it has schema version {version}: give this program the class of that version")
     if version < definition.version:  # through text, so that the state shares no object with an upgrade step
         return definition.state.read(definition.upgraded(state, version), unknown)
-    return definition.state.decoded(state, unknown)
+    return definition.state.copied(state, unknown)
