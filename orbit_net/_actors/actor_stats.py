@@ -38,7 +38,7 @@ async def reported(invocation: Invocation, ask: Callable[[Invocation], Awaitable
     if audience is None:
         return await ask(invocation)
     outcome, fields = "value", list(invocation.context)
-    report = InvocationReport(audience, "client", invocation, fields)
+    report = InvocationReport(audience, "client", invocation.reference, invocation.method, fields)
     if fields:
         invocation = replace(invocation, context=context_of(fields))
     try:

@@ -20,7 +20,7 @@ from orbit_net.errors import ConfigurationError, InvocationFailed
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-    from orbit_net.model import AddressableReference, Invocation
+    from orbit_net.model import AddressableReference
 
 Function = TypeVar("Function", bound="Callable[..., Any]")
 Class = TypeVar("Class", bound=type)
@@ -46,7 +46,7 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 class MethodParameters:
     """The parameters of one actor method, for fast argument checks. ``signature`` includes self."""
 
-    __slots__ = ("_known", "_max_positional", "_min_positional", "_needed", "function", "signature")
+    __slots__ = ("_known", "_max_positional", "_min_positional", "_needed", "function", "needs_none", "signature")
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self.signature = signature_of(function)
@@ -60,6 +60,7 @@ class MethodParameters:
         if any(one.kind is Parameter.KEYWORD_ONLY and one.default is one.empty for one in parameters):
             self._max_positional = -1  # a required keyword-only parameter: no positional call fits
         self._needed = {one.name for one in (*placed, *named) if one.default is one.empty}
+        self.needs_none = not self._needed
         self._known = {one.name for one in named}
 
     @classmethod
@@ -262,18 +263,17 @@ class ActorType:
         """Return the error message for an unknown method, with the list of known ones."""
         return f"there is no method {quoted(method, 200)}; {self.name} has {', '.join(sorted(self._methods))}"
 
-    def bind(self, invocation: Invocation) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
+    def bind(self, method: str, arguments: str, *, wrapped: bool = False) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
         """Parse and validate an invocation's arguments, and return the positional and the named ones.
 
         Raises :class:`InvocationFailed` for an unknown method, invalid JSON, or arguments that do not fit.
         """
-        method, arguments = invocation.method, invocation.arguments
         found = self._methods.get(method)
         if found is None:
             raise self._refusal(method, self.lacks(method))
         try:
             given = read_json(arguments, keep_digits=method in self.with_decimals) if arguments else []
-            if invocation.wrapped:
+            if wrapped:
                 given = unwrap(given)
         except ValueError as error:
             raise self._refusal(method, f"the actor method's arguments are not JSON: {error}") from None

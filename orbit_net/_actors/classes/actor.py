@@ -117,7 +117,10 @@ class Actor(Generic[State]):
     @property
     def state(self) -> State:
         """The actor's state. Each turn and hook has an object of its own: change it in place, or assign to it."""
-        state: State = _turn(self).state
+        turn = calling.get()
+        if not isinstance(turn, Turn) or turn.owner is not self._orbit_owner or turn.over:  # hot path: it is
+            turn = _turn(self)
+        state: State = turn.state
         return state
 
     @state.setter

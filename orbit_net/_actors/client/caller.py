@@ -16,8 +16,8 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.observe.actors import InvocationEnded
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import Timeout, several, timeout_of
+from orbit_net._transports.common.model.reference import reference_for
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import AddressableReference, key_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -74,11 +74,11 @@ class Caller(Openable):
             typed = actor_type if is_typed(actor_type) else None
             if marks.reentrant:
                 self._invoker.reentrant.update((name, method) for method in marks.reentrant)
-        reference = AddressableReference(name, key_of(key))
+        reference = reference_for(name, key)
         methods = marks.idempotent.union(several(idempotent)) if idempotent else marks.idempotent
         if typed is None:
             return ActorRef(self, reference, timeout=timeout, idempotent=methods, via=via)
-        return self._typed_caller().ref(typed, reference, timeout=timeout, idempotent=methods, via=via)
+        return self._typed_caller().ref(typed, reference, timeout, methods, via)
 
     def proxy(
         self, actor_class: type[Actor], key: Key | str | int | UUID | None = None, *, timeout: Timeout = None

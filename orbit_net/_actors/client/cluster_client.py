@@ -89,8 +89,8 @@ class _TokenRequired(RpcError, OrbitTimeout):
 class _GatewayInvoker(Invoker):
     """Sends each invocation to one of the given nodes, which forwards it if the actor is elsewhere.
 
-    It prefers the node that last ran the actor, and avoids a node from its first failure until it responds again.
-    It also avoids a node that has just rejected an invocation because it is not in the actor directory.
+    It prefers the leader of a Raft group, or else the node that last ran the actor. It avoids a node from its first
+    failure until it responds again, and one that has just rejected an invocation because it is not in the directory.
     """
 
     def use(self, gateways: Sequence[NodeLink], credentials: CallerCredentials, tasks: TaskOwner) -> None:
@@ -104,6 +104,7 @@ class _GatewayInvoker(Invoker):
         """The nodes that are not in the directory, with the time until which they are avoided."""
         self._check_now = {link: Signal() for link in gateways}
         self._owners: BoundedDict[AddressableReference, NodeLink] = BoundedDict(_CACHED_OWNERS)
+        self._leader: NodeLink | None = None
 
     def start(self) -> None:
         super().start()
@@ -146,7 +147,7 @@ class _GatewayInvoker(Invoker):
                 await self._check_now[link].wait()
 
     def _cached_route(self, reference: AddressableReference, via: Sequence[NodeId], attempts: int) -> Route:
-        link = self._owners.get(reference)
+        link = self._leader or self._owners.get(reference)
         if link is None or attempts or link not in self._responding or link in self._not_joined:
             candidates = self._candidates()
             link = candidates[(hash(reference) + attempts) % len(candidates)]
@@ -170,11 +171,13 @@ class _GatewayInvoker(Invoker):
         assert used is not None
         if self._silent:
             self._silent.pop(used, None)
-        link = used
+        link: NodeLink | None = used
         if self._responding.get(used) != host:
-            link = next((one for one, node in self._responding.items() if node == host), used)
-        self._owners[reference] = link
-        return link is not used
+            link = next((one for one, node in self._responding.items() if node == host), None)
+        self._leader = link if used.names_leader else None
+        if self._leader is None:
+            self._owners[reference] = link or used
+        return link is not None and link is not used
 
     def _note_error(self, route: Route, error: OrbitError) -> None:
         _, link = route

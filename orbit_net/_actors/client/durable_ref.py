@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
+from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.header import Header
 from orbit_net._actors.client.calling_turn import CallingTurn
 from orbit_net._actors.client.reference import arguments_text
@@ -31,10 +32,13 @@ from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
     import inspect
+    from collections.abc import Awaitable, Sequence
 
     from orbit_net._actors.client.calling_turn import OpenTransaction
     from orbit_net._actors.client.typed_caller import TypedCaller
-    from orbit_net.model import AddressableReference
+    from orbit_net._base.validation import Timeout
+    from orbit_net._transports.streams.chain import WaitChain
+    from orbit_net.model import AddressableReference, NodeId
 
 
 class DurableRef(TypedRef):
@@ -42,52 +46,84 @@ class DurableRef(TypedRef):
 
     __slots__ = ("_host",)
 
-    def __init__(self, host: TypedCaller, actor_class: type, reference: AddressableReference, **options: Any) -> None:
-        super().__init__(host.sender, actor_class, reference, host.dropped_fields, **options)
+    def __init__(
+        self,
+        host: TypedCaller,
+        actor_class: type,
+        reference: AddressableReference,
+        timeout: Timeout,
+        idempotent: frozenset[str],
+        via: Sequence[NodeId],
+    ) -> None:
+        definition = ActorDefinition.of(actor_class)
+        super().__init__(host.sender, definition, reference, host.dropped_fields, timeout, idempotent, via)
         self._host = host
 
-    async def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> str:
-        host, reference, caller, header, tagged = self._host, self.reference, calling.get(), None, ""
-        late: Header | None = None
+    def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> Awaitable[str]:
+        caller = calling.get()
         turn = caller if isinstance(caller, CallingTurn) and not caller.over else None
+        tagged = ""
         if signature is not None:
-            given, tagged = self._encoded(method, given, turn)
+            given, tagged = self._encoded(self._definition.method(method), given, turn)
         arguments = arguments_text(method, given)
+        derived = None
+        late = None
         if turn is not None:
             if (transaction := turn.transaction_of_call()) is not None:
-                return await self._join(transaction, method, arguments, signature, tagged)
+                return self._join(transaction, method, arguments, signature, tagged)
             if not self._key:
-                header = turn.derived_header(reference, method)
-        elif isinstance(caller, CallingTurn) and caller.failed:  # in a task that the turn has left running
-            if caller.is_in_transaction:
-                raise TransactionAborted(f"{reference}.{method} was not called, because its transaction has failed")
-            if caller.header.key and not self._key:
-                late = caller.derived_header(reference, method)
+                derived = turn.derived_header(self.reference, method)
+        elif caller is not None:
+            late = self._header_after_turn(caller, method)
         if not self._definition.stateful or (method in self.idempotent and not self._key):
-            invocation = new_invocation(Invocation, reference, method, arguments, signature)
+            invocation = new_invocation(Invocation, self.reference, method, arguments, signature)
             if tagged:
                 invocation = DurableInvocation.of(invocation, Header().from_proxy(tagged).text())
             idempotent = method in self.idempotent
-            return await self._node.invoke(invocation, timeout=self.timeout, idempotent=idempotent, via=self.via)
-        if header is not None:
-            return await self._retried(method, arguments, signature, header.from_proxy(tagged))
-        index, slot, sequence = host.take_slot(reference)
-        try:
-            header = Header(slot, sequence, host.now(), False, self._key)
+            return self._node.invoke(invocation, timeout=self.timeout, idempotent=idempotent, via=self.via)
+        return self._retried(method, arguments, signature, tagged, derived, late)
+
+    def _header_after_turn(self, caller: WaitChain, method: str) -> Header | None:
+        """Return the derived keys of a call in a task that a failed turn has left running, if it needs any."""
+        if not (isinstance(caller, CallingTurn) and caller.failed):
+            return None
+        if caller.is_in_transaction:
+            raise TransactionAborted(f"{self.reference}.{method} was not called, because its transaction has failed")
+        if caller.header.key and not self._key:
+            return caller.derived_header(self.reference, method)
+        return None
+
+    async def _retried(
+        self,
+        method: str,
+        arguments: str,
+        signature: inspect.Signature | None,
+        tagged: str,
+        header: Header | None,
+        late: Header | None,
+    ) -> str:
+        """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline.
+
+        Without a ``header`` from the calling turn, it takes a slot of its own, perhaps with the keys of ``late``.
+        """
+        host = self._host
+        reference = self.reference
+        slot = None
+        if header is None:
+            slot, name, sequence = host.take_slot(reference)
+            header = Header(name, sequence, host.now(), False, self._key)
             if late is not None:  # the turn's caller may be using its slot again
                 header = header._replace(key=late.key, derived=True, origin=late.origin)
-            return await self._retried(method, arguments, signature, header.from_proxy(tagged))
-        finally:
-            host.free_slot(reference, index, sequence)
-
-    async def _retried(self, method: str, arguments: str, signature: inspect.Signature | None, header: Header) -> str:
-        """Repeat a call whose connection was lost, or whose activation was superseded, until the deadline."""
-        host, timeout, started, attempts = self._host, self.timeout, current_backend().clock(), 0
+        if tagged:
+            header = header.from_proxy(tagged)
+        timeout = self.timeout
+        started = current_backend().clock()
+        attempts = 0
         in_doubt = header.repeated  # an earlier attempt of the calling turn may have made this call
         place = Place()  # kept between the attempts, so that later calls do not overtake a repetition
         try:
             while True:
-                invocation = placed_invocation(self.reference, method, arguments, signature, header.text(), place)
+                invocation = placed_invocation(reference, method, arguments, signature, header.text(), place)
                 try:
                     return await self._node.invoke(invocation, timeout=timeout, via=self.via)
                 except OrbitError as error:
@@ -100,7 +136,7 @@ class DurableRef(TypedRef):
                     if timeout <= 0 or place.blocked > 1 or not (lost or stale):
                         if in_doubt and not _is_conclusive(error):
                             kind = OrbitTimeout if isinstance(error, OrbitTimeout) else ConnectionLost
-                            text = f"an earlier attempt of {self.reference}.{method} may have been applied"
+                            text = f"an earlier attempt of {reference}.{method} may have been applied"
                             raise kind(f"{text}; the last one failed: {error}") from error
                         raise
                     in_doubt = in_doubt or lost
@@ -110,6 +146,8 @@ class DurableRef(TypedRef):
                 header = header._replace(repeated=True)
         finally:
             place.leave()
+            if slot is not None:
+                host.free_slot(reference, slot, header.sequence)
 
     async def _join(
         self,

@@ -115,8 +115,8 @@ class Invoker:
         """The directory lookups in the callers' own tasks, which closing the node's tasks would not end."""
         self._local_pending: dict[AwaitedInvocation, None] = {}  # an ordered set
         self._lines: dict[Hashable, Line] = {}
-        self._alone: dict[AddressableReference, LocalInvocation] = {}
-        """The invocations of local actors that have no line yet. An actor is in here or in ``_lines``, never both."""
+        self._alone: dict[AddressableReference, AwaitedInvocation] = {}
+        """The invocations that have no line yet. An actor is in here or in ``_lines``, never both."""
 
     def start(self) -> None:
         """Start accepting invocations."""
@@ -179,12 +179,19 @@ class Invoker:
                     await self._fetch_credential(place, invocation, via, until)
                     now = timers.now()
             else:
-                # Most local calls end here, without ever needing a line: see "Calls without a line" in call_order.
-                alone = self._alone[reference] = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
-                alone.call_variables = variables
-                alone.timer = timers.add(until, alone)
+                # Most calls of a client or of a local actor end here: see "Calls without a line" in call_order.
+                link = route[1]
+                alone: AwaitedInvocation
+                if link is None:
+                    alone = local = LocalInvocation(invocation, route, timers.new_wakeup(), until, caller)
+                    local.call_variables = variables
+                    local.timer = timers.add(until, local)
+                else:
+                    alone = link.start_alone(invocation, route, until)
+                self._alone[reference] = alone
                 try:
-                    self._here(invocation, alone, True)
+                    if link is None:
+                        self._here(invocation, alone, True)
                     await alone.event.wait()
                 except BaseException:
                     place = self._place_of(alone)
@@ -194,7 +201,11 @@ class Invoker:
                 limit = self.settings.max_message
                 if alone.place is None and type(result) is InvocationValue and len(result.value) * WIDEST <= limit:
                     del self._alone[reference]
-                    timers.cancel(alone.timer)
+                    if link is None:
+                        timers.cancel(alone.timer)
+                    else:
+                        link.finish(alone)
+                        self._learn_host(reference, route, alone.source)
                     return result.value
                 place = self._place_of(alone)
             place.call_variables = variables
@@ -226,16 +237,20 @@ class Invoker:
         raise OrbitTimeout(f"{invocation.reference}.{invocation.method} {text}")
 
     def _route_if_alone(self, invocation: Invocation) -> Route | None:
-        """Return the route of an invocation of a local actor, if it would be the only one in the actor's line."""
+        """Return the route of an invocation of a client or of a local actor, if it would be alone in its line."""
         reference = invocation.reference
         if not self._running or reference in self._alone or (self._lines and reference in self._lines):
             return None
         if (self.reentrant or invocation.method in _OF_THE_RUNTIME) and self._overtakes(invocation):
             return None
         route = self._cached_route(reference, (), 0)
-        return route if route is not None and route[1] is None else None
+        if route is None:
+            return None
+        owner, link = route
+        # A caller whose credential varies must hold its place while it fetches that.
+        return route if link is None or (owner is None and not self._credentials.vary) else None
 
-    def _place_of(self, alone: LocalInvocation) -> Place:
+    def _place_of(self, alone: AwaitedInvocation) -> Place:
         """Return the place of an invocation that was sent without a line. If it has none yet, create both."""
         if alone.place is not None:
             return alone.place
@@ -248,7 +263,8 @@ class Invoker:
         place.enter(line)
         place.mark_sent(line, alone.route)
         place.pending = alone
-        self._local_pending[alone] = None
+        if alone.route[1] is None:
+            self._local_pending[alone] = None
         if alone.has_returned:
             place.line_up()
         return place

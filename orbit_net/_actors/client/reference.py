@@ -104,6 +104,8 @@ class ActorRef:
 
 def arguments_text(method: str, given: Any) -> str:
     """Return the JSON of an invocation's arguments. Raises :class:`ConfigurationError`."""
+    if given == []:  # hot path
+        return "[]"
     try:
         return write_value_json(given)
     except (TypeError, ValueError) as error:

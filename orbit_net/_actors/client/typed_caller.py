@@ -5,19 +5,20 @@ from __future__ import annotations
 import time
 from itertools import count
 from secrets import token_urlsafe
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
 from orbit_net._actors.classes.header import LANES
 from orbit_net._actors.client.durable_ref import DurableRef
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from random import Random
 
     from orbit_net._actors.client.reference import Sender
+    from orbit_net._base.validation import Timeout
     from orbit_net._transports.streams.settings import LinkSettings
-    from orbit_net.model import AddressableReference
+    from orbit_net.model import AddressableReference, NodeId
 
 
 class TypedCaller:
@@ -36,9 +37,16 @@ class TypedCaller:
         self._free_lanes: list[int] = []
         self._slots: dict[AddressableReference, set[int]] = {}
 
-    def ref(self, actor_class: type, reference: AddressableReference, **options: Any) -> DurableRef:
+    def ref(
+        self,
+        actor_class: type,
+        reference: AddressableReference,
+        timeout: Timeout,
+        idempotent: frozenset[str],
+        via: Sequence[NodeId],
+    ) -> DurableRef:
         """Return a handle of an actor."""
-        return DurableRef(self, actor_class, reference, **options)
+        return DurableRef(self, actor_class, reference, timeout, idempotent, via)
 
     def now(self) -> int:
         """Return milliseconds since the epoch."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from orbit_net._actors.classes.argument_versions import parameter_versions, with_versions
-from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding import tags
 from orbit_net._actors.classes.encoding.conversion import Mismatch, Visitor, visiting
 from orbit_net._actors.classes.encoding.trailer import SPACES, tags_after
 from orbit_net._actors.classes.encoding.unknown_fields import received
-from orbit_net._actors.classes.results import read_result
+from orbit_net._actors.classes.results import Passed, read_result
 from orbit_net._actors.classes.turn import Turn
 from orbit_net._actors.client.reference import ActorRef, arguments_text
 from orbit_net._transports.common.idempotency import check_key
@@ -19,10 +18,13 @@ from orbit_net.errors import ConfigurationError, DecodeError
 
 if TYPE_CHECKING:
     import inspect
+    from collections.abc import Sequence
 
+    from orbit_net._actors.classes.definition import ActorDefinition, MethodDefinition
     from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
     from orbit_net._actors.client.reference import Sender
-    from orbit_net.model import AddressableReference
+    from orbit_net._base.validation import Timeout
+    from orbit_net.model import AddressableReference, NodeId
 
 
 class TypedRef(ActorRef):
@@ -34,10 +36,17 @@ class TypedRef(ActorRef):
     __slots__ = ("_definition", "_dropped", "_key")
 
     def __init__(
-        self, sender: Sender, actor_class: type, reference: AddressableReference, dropped: DroppedFields, **options: Any
+        self,
+        sender: Sender,
+        definition: ActorDefinition,
+        reference: AddressableReference,
+        dropped: DroppedFields,
+        timeout: Timeout,
+        idempotent: frozenset[str] = frozenset(),
+        via: Sequence[NodeId] = (),
     ) -> None:
-        self._definition = ActorDefinition.of(actor_class)
-        super().__init__(sender, reference, **options)
+        super().__init__(sender, reference, timeout=timeout, idempotent=idempotent, via=via)
+        self._definition = definition
         self._dropped = dropped
         self._key = ""
 
@@ -53,26 +62,37 @@ class TypedRef(ActorRef):
     ) -> Any:
         """Invoke a method. With the ``signature`` that a proxy passes, values are converted by their annotations."""
         text = await self._send(method, given, signature)
-        value = None if text == "null" else self._parsed(method, text)  # hot path: most methods return nothing
         if signature is None:
-            return value
-        method_definition = self._definition.method(method)
-        if type(value) is method_definition.plain_result and text[-1] not in SPACES:  # hot path: nothing to convert
+            return self._parsed(method, text)
+        return self._result_of(self._definition.method(method), text)
+
+    def _result_of(self, method: MethodDefinition, result: str | Passed) -> Any:
+        """Convert a result by the method's annotation."""
+        tree = None
+        if type(result) is Passed:
+            value = result.value
+        else:
+            assert isinstance(result, str)
+            value = None if result == "null" else self._parsed(method.name, result)  # hot path: many return nothing
+            if result[-1] in SPACES:
+                tree = tags_after(result)
+        if type(value) is method.plain_result and tree is None:  # hot path: nothing to convert
             return value
         turn = calling.get()
         keeper = turn.keep_unknown if isinstance(turn, Turn) and not turn.over else self._dropping
-        tree = tags_after(text) if text[-1] in SPACES else None
         try:
-            return read_result(self._definition, method_definition, value, keeper, tree)
+            return read_result(self._definition, method, value, keeper, tree)
         except Mismatch as error:
-            raise DecodeError(f"{self.reference}.{method} ran, but returned an invalid {error}") from None
+            raise DecodeError(f"{self.reference}.{method.name} ran, but returned an invalid {error}") from None
 
     def _dropping(self) -> Visitor:
         return self._dropped
 
-    def _encoded(self, method: str, given: Any, turn: Turn | None) -> tuple[Any, str]:
+    def _encoded(self, method: MethodDefinition, given: Any, turn: Turn | None) -> tuple[Any, str]:
         """Return the JSON value of typed arguments, and the ``tags`` of their header."""
-        definition = self._definition.method(method).sent
+        if type(given) is list and [*map(type, given)] == method.plain_types:  # hot path: nothing to convert
+            return given, method.tags_of_untagged
+        definition = method.sent
         before = tags.latest[0]
         is_named = isinstance(given, dict)
         arguments = ((), given) if is_named else (given, {})
@@ -85,9 +105,11 @@ class TypedRef(ActorRef):
                 given = visiting(turn.unknown, definition.encode, *arguments)[is_named]
             tree = None if tags.latest[0] is before else tags.tags_of(given, tuples=False)
         except Mismatch as error:
-            raise ConfigurationError(f"{self.reference.addressable_type}.{method}: invalid argument {error}") from None
+            raise ConfigurationError(
+                f"{self.reference.addressable_type}.{method.name}: invalid argument {error}"
+            ) from None
         if definition.has_classes and (versions := parameter_versions(self._definition.actor_class, definition)):
             tree = with_versions(tree, given, versions)
         if tree is not None:
-            return given, arguments_text(method, tree)
-        return given, "null" if definition.has_classes or definition.returns_classes else ""
+            return given, arguments_text(method.name, tree)
+        return given, definition.tags_of_untagged

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import decimal
 import logging
 import time
 from contextlib import suppress
 from functools import cached_property
-from inspect import isclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import anyio
 
 from orbit_net._actors.actor_type import is_typed, name_of
+from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding.unknown_fields import DroppedFields
 from orbit_net._actors.classes.schema.guard import Incompatible, SchemaGuard, record_of
 from orbit_net._actors.classes.schema.renamed_types import check_new_type
@@ -34,12 +33,12 @@ from orbit_net._base.aio.slices import for_each
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
-from orbit_net._transports.common.model.key import key_of
+from orbit_net._transports.common.model.reference import reference_for
 from orbit_net._transports.group.swap import version_of
 from orbit_net._transports.raft.key_value.sorted_keys import end_of
+from orbit_net._transports.streams.chain import detach_decimal_context
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net.errors import ConfigurationError, RaftError, StorageError
-from orbit_net.model import AddressableReference
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -77,6 +76,12 @@ class Timing(NamedTuple):
     interval: float = 1.0
 
 
+def _definition_of(actor_class: Any) -> ActorDefinition:
+    if not (isinstance(actor_class, type) and is_typed(actor_class)):
+        raise ConfigurationError(f"actor() needs a subclass of Actor, not {actor_class!r:.100}: for a name, use ref()")
+    return ActorDefinition.of(actor_class)
+
+
 class GroupActors:
     """The ``classes`` of the member that has ``states``. Its evaluations run on ``worker``, and all in ``tasks``.
 
@@ -97,6 +102,8 @@ class GroupActors:
         node = states.view.node
         group = states.group
         self.classes = classes
+        kinds = [each.definition.actor_class for each in classes.values()]
+        self._definitions = {kind: ActorDefinition.of(kind) for kind in kinds}
         self.clock = timing.clock
         self.documents = Documents()
         self.holds = Holds()
@@ -123,35 +130,32 @@ class GroupActors:
     def ref(self, actor_type: type | str, key: Key | str | int | UUID | None, timeout: Timeout) -> ActorRef:
         """Return a handle that invokes methods by name."""
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
-        return ActorRef(self._sender, AddressableReference(name, key_of(key)), timeout=timeout)
+        return ActorRef(self._sender, reference_for(name, key), timeout=timeout)
 
     def proxy(
         self, actor_class: type, key: Key | str | int | UUID | None, timeout: Timeout, idempotency_key: str | None
     ) -> Any:
         """Return a typed proxy."""
-        if not (isclass(actor_class) and is_typed(actor_class)):
-            raise ConfigurationError(
-                f"actor() needs a subclass of Actor, not {actor_class!r:.100}: for a name, use ref()"
-            )
-        if type(key) is str:  # hot path: it needs no conversion
-            reference = AddressableReference.of(name_of(actor_class), key)
-        else:
-            reference = AddressableReference(name_of(actor_class), key_of(key))
-        ref = GroupRef(self._sender, actor_class, reference, self._dropped, timeout=timeout)
+        try:
+            definition = self._definitions[actor_class]
+        except (KeyError, TypeError):  # only another voter may have the class, or it is none
+            definition = _definition_of(actor_class)
+        ref = GroupRef(self._sender, definition, reference_for(definition.name, key), self._dropped, timeout)
         if idempotency_key is not None:
             ref.use_key(idempotency_key)
         return ActorProxy(actor_class, ref)
 
     def new_context(self) -> Context:
         """Return the context variables for one turn."""
-        context = self._tasks.context.copy()
-        # The copy shares this mutable object, so one actor's ``getcontext().prec = 2`` would round all others' sums.
-        context.run(decimal.setcontext, self._decimal_context.copy())
+        context = self._context.copy()
+        context.run(detach_decimal_context)
         return context
 
     @cached_property
-    def _decimal_context(self) -> decimal.Context:
-        return self._tasks.context.copy().run(decimal.getcontext)
+    def _context(self) -> Context:
+        context = self._tasks.context.copy()
+        context.run(detach_decimal_context)  # so that no turn has to create one from the defaults
+        return context
 
     # --- in the background -----------------------------------------------------------------------
 

@@ -40,11 +40,10 @@ from orbit_net._actors.replicated.waiting_step import WAITS_AND_TRANSACTS
 from orbit_net._actors.state.ids import id_of, reference_of
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
-from orbit_net._transports.common.model.message import new_invocation
 from orbit_net._transports.common.replication import Evaluation, Route
 from orbit_net._transports.streams.failure import classes_of, refusal
 from orbit_net._transports.streams.reply_to import BACKED_OFF, PLATFORM, SAVE_IN_DOUBT, SETTLED
-from orbit_net.model import Invocation, InvocationFailure
+from orbit_net.model import InvocationFailure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -71,7 +70,7 @@ _WAITED: Final = (
 
 @dataclass(slots=True)
 class _Run:
-    """A finished step. Its ``result`` is a call's JSON, None for a reminder, or a failure, which has no writes."""
+    """A finished step. Its ``result`` is JSON, or a failure, which has no writes."""
 
     step: Step
     result: Any
@@ -96,6 +95,7 @@ class CallExecutor:
         self._quarantine = Quarantine()
         self._history_rows = {RECORD + record_of(name): name for name in engine.classes}
         self._histories: dict[str, str | None] = dict.fromkeys(self._history_rows)
+        self._followed: Read | None = None
         self._is_started = False
 
     def routes(self) -> Routes:
@@ -115,7 +115,8 @@ class CallExecutor:
     def _call(self, call: CallRequest, read: Read) -> Evaluation:
         if not self._is_started:
             return Evaluation(False)
-        self._follow_histories(read)
+        if read is not self._followed:
+            self._follow_histories(read)
         lane = None
         if call.lane is not None:
             lane = Lane(*call.lane)
@@ -128,11 +129,10 @@ class CallExecutor:
             row = holds.keeps_turning_away(call.member, reference, call.resumes)
             if row is not None:
                 return Evaluation(False, encode_outcome(Held(row)))
-        invocation = new_invocation(Invocation, reference, call.method, call.arguments, None)
         if call.is_of_reminder:
-            run = self._run_repeatable(invocation, call.tags, read)
+            run = self._run_repeatable(reference, call, read)
         else:
-            run = self._invoke(Step(self._engine, read), invocation, call.tags)
+            run = self._invoke(Step(self._engine, read), reference, call)
         step = run.step
         # Only the calls of the held actor itself keep their order. One that merely needs it delays no other.
         if step.held is not None and call.member and step.held == RECORD + id_of(reference):
@@ -159,14 +159,13 @@ class CallExecutor:
         writes[lane.row] = write_unicode_json(stored, may_be_deep=False)
         return Evaluation(uses_key, encode_outcome(outcome), writes)
 
-    def _run_repeatable(self, invocation: Invocation, tags: str, read: Read) -> _Run:
+    def _run_repeatable(self, reference: AddressableReference, call: CallRequest, read: Read) -> _Run:
         """Run a call that each attempt of a reminder makes again, and refuse it if its repetition changes anything."""
-        reference = invocation.reference
         now = self._engine.clock()  # one time for both runs, so that saving ``self.now()`` is no further change
-        first = self._invoke(Step(self._engine, read, clock=lambda: now), invocation, tags)
+        first = self._invoke(Step(self._engine, read, clock=lambda: now), reference, call)
         if not first.writes:
             return first
-        if invocation.method in self._engine.classes[reference.addressable_type].idempotent:
+        if call.method in self._engine.classes[reference.addressable_type].idempotent:
             return first
 
         def read_after(row: str) -> str | None:
@@ -176,22 +175,24 @@ class CallExecutor:
 
         # A method that deletes may well raise at its repetition.
         repetition = Step(self._engine, read_after, clock=lambda: now, logs_errors=False)
-        second = self._invoke(repetition, invocation, tags)
+        second = self._invoke(repetition, reference, call)
         if any(text != read_after(row) for row, text in second.writes.items()):
-            return _Run(first.step, refusal(_REPEATS.format(reference, invocation.method), WOULD_REPEAT), {})
+            return _Run(first.step, refusal(_REPEATS.format(reference, call.method), WOULD_REPEAT), {})
         if repetition.is_void:
             return second
         return first
 
-    def _invoke(self, step: Step, invocation: Invocation, tags: str) -> _Run:
-        return self._run(step, invocation.reference, invocation.method, step.run(invocation, tags), _WAITED)
+    def _invoke(self, step: Step, reference: AddressableReference, call: CallRequest) -> _Run:
+        method = call.method
+        return self._run(step, reference, method, step.run(reference, method, call.arguments, call.tags), _WAITED)
 
     # --- reminders -------------------------------------------------------------------------------
 
     def _remind(self, request: RemindRequest, read: Read) -> Evaluation:
         if not self._is_started:
             return Evaluation(False)
-        self._follow_histories(read)
+        if read is not self._followed:
+            self._follow_histories(read)
         engine = self._engine
         reference = reference_of(request.actor)
         actor_class = engine.classes.get(reference.addressable_type)
@@ -212,7 +213,7 @@ class CallExecutor:
             run = self._run(step, reference, method, step.fire(actor_class, reference, stored, due), _REMINDER_WAITED)
             if step.is_void:
                 return _discarded(step)
-            if run.result is None:
+            if not isinstance(run.result, InvocationFailure):
                 return Evaluation(True, encode_outcome(Fired(due.name, method, due.reminder.due, None)), run.writes)
             outcome = Fired(due.name, method, due.reminder.due, run.result.description)
             after = due.failed(run.result, now)
@@ -224,7 +225,11 @@ class CallExecutor:
     # --- for both --------------------------------------------------------------------------------
 
     def _follow_histories(self, read: Read) -> None:
-        """Learn of the fields that another voter's newer classes have added."""
+        """Learn of the fields that another voter's newer classes have added.
+
+        Once for each entry is enough: that voter writes no state with them before its history has committed.
+        """
+        self._followed = read
         for row, name in self._history_rows.items():
             text = read(row)
             if text != self._histories[row]:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.actor_class import ActorClass
     from orbit_net._actors.classes.header import Header
     from orbit_net._actors.replicated.voters import VoterCode
-    from orbit_net.model import Invocation
+    from orbit_net.model import AddressableReference
 
 
 class CallKeys:
@@ -28,10 +28,10 @@ class CallKeys:
         self._classes = classes
         self._voters = voters
 
-    def key_of(self, invocation: Invocation, header: Header) -> IdempotencyKey:
+    def key_of(self, reference: AddressableReference, method: str, arguments: str, header: Header) -> IdempotencyKey:
         """Return the key of a call that has one. Raises :class:`Overloaded` if only another voter can compute it."""
-        name = f"{ACTOR_KEYS}{id_of(invocation.reference)} {header.key}"  # no ID has a space
-        found = self._fingerprint(invocation, header)
+        name = f"{ACTOR_KEYS}{id_of(reference)} {header.key}"  # no ID has a space
+        found = self._fingerprint(reference, method, arguments, header)
         if found is None:  # the call will fail, and so leave the key unused
             return IdempotencyKey(name, "", DEFAULT_TTL)
         if not found.digests:  # the arguments have only one form
@@ -42,21 +42,19 @@ class CallKeys:
         further = sorted({found.request, *digests} - {first})
         return IdempotencyKey(name, first, DEFAULT_TTL, " ".join(further))
 
-    def _fingerprint(self, invocation: Invocation, header: Header) -> Fingerprint | None:
+    def _fingerprint(self, reference: AddressableReference, name: str, text: str, header: Header) -> Fingerprint | None:
         """Return a call's digests, or None if it is invalid. Raises :class:`Overloaded` if another voter may differ."""
-        actor_type = invocation.reference.addressable_type
+        actor_type = reference.addressable_type
         try:
             actor_class = self._classes[actor_type]
-            sent: Any = tagged(*actor_class.bind(invocation), header.tags)
-            method = actor_class.definition.method(invocation.method)
+            sent: Any = tagged(*actor_class.bind(name, text), header.tags)
+            method = actor_class.definition.method(name)
             unknown = UnknownFields()
             arguments = visiting(unknown, method.decode, *sent)
             kept = unknown if unknown.keeps_unknown() else None
             return Fingerprint(method, sent, arguments, kept, header.origin)
         except Exception:  # noqa: BLE001 - with the same code, the leader reports the cause
             if self._voters.has_other_code(actor_type):
-                text = (
-                    f"{invocation.reference}.{invocation.method} was not run: with a key, it needs a node with its code"
-                )
-                raise Overloaded(text) from None
+                reason = f"{reference}.{name} was not run: with a key, it needs a node with its code"
+                raise Overloaded(reason) from None
             return None

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
-from orbit_net._transports.common.model.key import key_of
-from orbit_net._transports.common.model.reference import new_reference, new_string_key
+from orbit_net._transports.common.model.reference import reference_for
 from orbit_net._transports.common.replication import Evaluation, Route
 from orbit_net.model import AddressableReference, Int32Key
 
@@ -72,11 +71,9 @@ class CallRequest(NamedTuple):
 
     def reference(self) -> AddressableReference:
         """Return the called actor."""
-        if type(self.key) is str:  # hot path: the sender has validated it
-            return new_reference(self.actor_type, new_string_key(self.key))
         if isinstance(self.key, list):
             return AddressableReference(self.actor_type, Int32Key(*self.key))
-        return AddressableReference(self.actor_type, key_of(self.key))
+        return reference_for(self.actor_type, self.key)
 
 
 def key_field(reference: AddressableReference) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -10,30 +11,28 @@ from orbit_net._actors.client.reference import arguments_text
 from orbit_net._actors.client.typed_ref import TypedRef
 from orbit_net._actors.replicated.calls import Call
 from orbit_net._actors.replicated.protocol import WOULD_REPEAT
-from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.turn import GroupTurn
 from orbit_net._actors.replicated.waiting_step import WaitingStep
-from orbit_net._actors.state.ids import id_of
 from orbit_net._base.aio.backend import current_backend
 from orbit_net._base.observe.topics import observed
 from orbit_net._base.validation import timeout_of
-from orbit_net._rpc.deadline import binding_deadline
-from orbit_net._transports.common.model.message import new_invocation
+from orbit_net._rpc.deadline import binding_deadline, inherited_deadline
 from orbit_net._transports.common.repetition import is_repeatable, repeated_write
 from orbit_net._transports.streams.chain import calling
 from orbit_net._transports.streams.failure import exception_for
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.settings import LinkSettings
-from orbit_net.errors import InvocationFailed, OrbitTimeout, OutcomeUnknown, SaveInDoubt
+from orbit_net.errors import OrbitTimeout, OutcomeUnknown, SaveInDoubt
 from orbit_net.model import Invocation
 
 if TYPE_CHECKING:
     import inspect
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Callable, Sequence
 
+    from orbit_net._actors.classes.results import Passed
     from orbit_net._actors.replicated.calls import Calls
     from orbit_net._base.validation import Timeout
-    from orbit_net.model import NodeId
+    from orbit_net.model import AddressableReference, InvocationFailure, NodeId
 
 _TIMEOUT: Final = LinkSettings().timeout
 
@@ -50,77 +49,103 @@ class OwnSender:
         self, invocation: Invocation, *, timeout: Timeout = None, idempotent: bool = False, via: Sequence[NodeId] = ()
     ) -> str:
         """Run an invocation and return its result as JSON."""
-        return await self.send(invocation, NO_HEADER, timeout)
+        reference = invocation.reference
+        turn = self.turn_to_join(reference, "")
+        if turn is None:
+            return await self.submit(reference, invocation.method, invocation.arguments, NO_HEADER, timeout)
+        result = await turn.step.call(turn, reference, invocation.method, invocation.arguments, "")
+        assert isinstance(result, str)
+        return result
 
-    def send(self, invocation: Invocation, header: Header, timeout: Timeout) -> Awaitable[str]:
-        """Make a call a part of the calling turn's step, or else submit it. Await its result."""
+    def turn_to_join(self, reference: AddressableReference, key: str) -> GroupTurn | None:
+        """Return the running turn if a call with this idempotency key is a part of its step. Raises if it must fail."""
         turn = calling.get()
         if not isinstance(turn, GroupTurn):
-            return self._submit(invocation, header, timeout, "")
-        if isinstance(turn.step, WaitingStep):
+            return None
+        step = turn.step
+        if step.may_wait:
             if turn.broken_rule:  # the handler of that error must change no other actor either
                 raise turn.refuse(turn.broken_rule)
-            if turn.is_atomic:
-                return turn.step.begin_transaction(turn)
-            if turn.over:  # a task that the reminder has left running
-                return self._submit(invocation, header, timeout, "")
-            return self._submit_for_reminder(turn, turn.step, invocation, header, timeout)
-        if not turn.step.is_of(self._engine):
-            turn.check_may_send(invocation.reference)
-        if header.key:
+            return turn if turn.is_atomic else None
+        if step.engine is not self._engine:
+            turn.check_may_send(reference)
+        if key:
             raise turn.refuse(
                 "in a Raft group, a nested call takes no idempotency_key: give the outer call one, which covers its "
                 "whole transaction, or run the class on an OrbitNode"
             )
-        return turn.step.call(turn, invocation, header.tags)
+        return turn
 
-    async def _submit_for_reminder(
-        self, turn: GroupTurn, step: WaitingStep, invocation: Invocation, header: Header, timeout: Timeout
+    async def submit(
+        self, reference: AddressableReference, method: str, arguments: str, header: Header, timeout: Timeout
     ) -> str:
-        try:
-            return await self._submit(invocation, header, timeout, RECORD + id_of(turn.reference))
-        except InvocationFailed as error:
-            if error.platform != WOULD_REPEAT:
-                raise
-            step.would_repeat = True
-            raise turn.refuse(error.reason) from None
-
-    async def _submit(self, invocation: Invocation, header: Header, timeout: Timeout, waiter: str) -> str:
+        """Have the group run a call that is no part of a step, and return its result as JSON."""
         self._check_open()
         if not header.key and is_repeatable():  # a transaction's function may run again, and would repeat the call
             raise repeated_write("call an actor")
-        now = current_backend().clock
-        seconds = _TIMEOUT if timeout is None else timeout_of(timeout)
-        deadline = min(now() + seconds, binding_deadline() or inf)
-        report = None
-        if observed.actors is not None:
-            report = InvocationReport(observed.actors, "server", invocation)
-        result: Any = None
+        turn = calling.get()
+        reminder = turn if isinstance(turn, GroupTurn) and not turn.over else None  # or else a task that it has left
+        now = self._now()
+        deadline = now + (_TIMEOUT if timeout is None else timeout_of(timeout))
+        if inherited_deadline.get() is not None:
+            deadline = min(deadline, binding_deadline() or inf)
+        call = Call(reference, method, arguments, header, deadline, inf, "" if reminder is None else reminder.row)
+        audience = observed.actors
+        report = None if audience is None else InvocationReport(audience, "server", reference, method, [])
+        calls = self._calls
+        result: str | InvocationFailure | None = None
         try:
-            result = await self._calls.run(Call(invocation, header, deadline, inf, waiter))
+            if (attempt := calls.begin(call, now)) is not None:
+                await attempt.settle()
+                result = calls.take_result(call)
+            if result is None:
+                result = await calls.resume(call)
         except OutcomeUnknown as error:
-            kind = OrbitTimeout if now() >= deadline else SaveInDoubt
-            raise kind(f"{invocation.reference}.{invocation.method} may have been applied: {error}") from error
+            kind = OrbitTimeout if self._now() >= deadline else SaveInDoubt
+            raise kind(f"{reference}.{method} may have been applied: {error}") from error
         finally:
+            if call.attempt is not None:
+                calls.abandon(call)
             if report is not None:
                 report.end("value" if isinstance(result, str) else "failure")
         if isinstance(result, str):
             return result
-        raise exception_for(invocation, result)
+        if reminder is not None and result.platform == WOULD_REPEAT:
+            assert isinstance(reminder.step, WaitingStep)
+            reminder.step.would_repeat = True
+            raise reminder.refuse(result.description)
+        raise exception_for(Invocation(reference, method), result)
+
+    @cached_property
+    def _now(self) -> Callable[[], float]:
+        return current_backend().clock
 
 
 class GroupRef(TypedRef):
-    """A handle of an ``Actor`` of the group. Forwarding applies its calls at most once, so they need no lane."""
+    """The handle behind a node's proxy. Forwarding applies its calls at most once, so they need no lane."""
 
     __slots__ = ()
     _node: OwnSender
 
-    def _send(self, method: str, given: Any, signature: inspect.Signature | None) -> Awaitable[str]:
-        tags = ""
-        if signature is not None:
-            turn = calling.get()
-            own_turn = turn if isinstance(turn, GroupTurn) else None
-            given, tags = self._encoded(method, given, own_turn)
-        invocation = new_invocation(Invocation, self.reference, method, arguments_text(method, given), signature)
-        header = Header(key=self._key, tags=tags) if self._key or tags else NO_HEADER
-        return self._node.send(invocation, header, self.timeout)
+    async def carry(
+        self, method: str, given: dict[str, Any] | list[Any], signature: inspect.Signature | None = None
+    ) -> Any:
+        """Call a method with typed arguments, as a part of the running step or through the group."""
+        definition = self._definition.method(method)
+        caller = calling.get()
+        arguments, tags = self._encoded(definition, given, caller if isinstance(caller, GroupTurn) else None)
+        reference = self.reference
+        turn = None if caller is None else self._node.turn_to_join(reference, self._key)
+        result: str | Passed
+        if turn is None:
+            header = Header(key=self._key, tags=tags) if self._key or tags else NO_HEADER
+            text = arguments_text(method, arguments)
+            result = await self._node.submit(reference, method, text, header, self.timeout)
+            return self._result_of(definition, result)
+        # Their JSON value is a new one, which text would not change, unless it has tags or parts without a type.
+        needs_text = definition.takes_any or tags != definition.tags_of_untagged
+        has_unknown = turn.unknown is not None and turn.unknown.keeps_unknown()
+        if needs_text or has_unknown or not turn.step.runs_class(self._definition):
+            arguments = arguments_text(method, arguments)
+        result = await turn.step.call(turn, reference, method, arguments, tags)
+        return self._result_of(definition, result)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from orbit_net._actors.classes.turn import Turn
@@ -10,7 +9,7 @@ from orbit_net._transports.streams.chain import CurrentInvocation
 from orbit_net.errors import InvocationFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from orbit_net._actors.classes.records.document import Document
     from orbit_net._actors.classes.turn import Owner
@@ -29,7 +28,7 @@ class GroupTurn(Turn):
 
     __slots__ = ("broken_rule", "is_atomic", "is_reentrant", "row", "step")
 
-    def __init__(self, owner: Owner, document: Document, step: Step, row: str, *, is_reentrant: bool = False) -> None:
+    def __init__(self, owner: Owner, document: Document, step: Step, row: str, is_reentrant: bool) -> None:
         super().__init__(owner, document)
         self.step = step
         self.row = row
@@ -62,20 +61,9 @@ class GroupTurn(Turn):
         """Return what the running code may know about itself."""
         return _Unfenced(self)
 
-    @contextmanager
-    def atomically(self, name: str) -> Iterator[None]:
+    def atomically(self, name: str) -> _Atomically:
         """Run a transactional method. If it fails after a change, the turn is ``aborted``."""
-        was_atomic = self.is_atomic
-        before = self.changes(), self.step.changes
-        self.is_atomic = True
-        try:
-            yield
-        except BaseException as error:
-            if (self.changes(), self.step.changes) != before:
-                self.abort(name, error)
-            raise
-        finally:
-            self.is_atomic = was_atomic
+        return _Atomically(self, name)
 
     def set_timer(
         self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None
@@ -102,6 +90,27 @@ class GroupTurn(Turn):
                     f"nothing was saved: self.{name} is an attribute, which a Raft group discards after each call. "
                     f"Assign to self.state.{name}, or give the attribute another name"
                 )
+
+
+class _Atomically:
+    """The block of a transactional method. Hot path: a generator would take three times as long."""
+
+    __slots__ = ("_before", "_name", "_turn", "_was_atomic")
+
+    def __init__(self, turn: GroupTurn, name: str) -> None:
+        self._turn = turn
+        self._name = name
+        self._was_atomic = turn.is_atomic
+        self._before = turn.changes(), turn.step.changes
+
+    def __enter__(self) -> None:
+        self._turn.is_atomic = True
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        turn = self._turn
+        turn.is_atomic = self._was_atomic
+        if error is not None and (turn.changes(), turn.step.changes) != self._before:
+            turn.abort(self._name, error)
 
 
 class _Unfenced(CurrentInvocation):

@@ -10,15 +10,17 @@ import anyio.lowlevel
 from orbit_net._actors.replicated.driving import in_context
 from orbit_net._actors.replicated.step import Step
 from orbit_net._transports.streams.failure import refusal
+from orbit_net.model import InvocationFailure
 
 if TYPE_CHECKING:
     from orbit_net._actors.classes.actor_class import ActorClass
     from orbit_net._actors.classes.records.document import Document
+    from orbit_net._actors.replicated.arguments import Arguments
     from orbit_net._actors.replicated.due import DueReminder
     from orbit_net._actors.replicated.step import Engine
     from orbit_net._actors.replicated.turn import GroupTurn
     from orbit_net._transports.common.replication import Read
-    from orbit_net.model import AddressableReference, InvocationFailure
+    from orbit_net.model import AddressableReference
 
 WAITS_AND_TRANSACTS: Final = (
     "in a Raft group, one reminder cannot both wait and call other actors in a transaction: let it do one, and set a "
@@ -55,15 +57,18 @@ class WaitingStep(Step):
         """Run the reminder like :meth:`fire`, and cancel its method after ``timeout`` seconds."""
         with anyio.move_on_after(timeout) as self._scope:
             firing = self.fire(actor_class, reference, stored, due)
-            return await in_context(self._engine.new_context(), firing, self._note_wait)
+            result = await in_context(self.engine.new_context(), firing, self._note_wait)
+            return result if isinstance(result, InvocationFailure) else None
         return refusal(f"its method was cancelled after {timeout:g} s")
 
     def _note_wait(self) -> None:
         self._has_waited = True
 
-    async def begin_transaction(self, turn: GroupTurn) -> NoReturn:
+    async def call(
+        self, caller: GroupTurn, reference: AddressableReference, name: str, arguments: Arguments, tags: str
+    ) -> NoReturn:
         """End the attempt, since a transactional method is calling another actor."""
-        error = turn.refuse(WAITS_AND_TRANSACTS)
+        error = caller.refuse(WAITS_AND_TRANSACTS)
         if not self._has_waited:
             self.needs_one_step = True
             # A cancellation passes the method's handlers of errors, which may have effects.

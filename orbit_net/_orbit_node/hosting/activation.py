@@ -728,4 +728,7 @@ def _report(turn: Turn) -> InvocationReport | None:
     """Report the start of a turn to observers, if there are any."""
     if observed.actors is None:
         return None
-    return InvocationReport(observed.actors, "server", turn.invocation)
+    invocation = turn.invocation
+    return InvocationReport(
+        observed.actors, "server", invocation.reference, invocation.method, list(invocation.context)
+    )

@@ -93,7 +93,8 @@ class PlainRunner:
 
     def check(self, turn: Turn) -> object:
         """Check the turn's arguments."""
-        return self._activation.actor_type.bind(turn.invocation)
+        invocation = turn.invocation
+        return self._activation.actor_type.bind(invocation.method, invocation.arguments, wrapped=invocation.wrapped)
 
     async def load(self) -> None:
         """Do nothing."""
@@ -129,7 +130,8 @@ class PlainRunner:
         try:
             check_needs_no_state(turn.invocation)  # the caller's version of the class may be durable
             # Arguments are parsed here, not on arrival: queued JSON text takes a tenth of the memory.
-            positional, named = activation.actor_type.bind(turn.invocation)
+            invocation = turn.invocation
+            positional, named = activation.actor_type.bind(method, invocation.arguments, wrapped=invocation.wrapped)
             value = await getattr(self._actor, method)(*positional, **named)
             # From here on, an error must say that the method did run, so that the caller does not retry it.
             returned = True

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.common.idempotency import IdempotencyKey
 
 Read: TypeAlias = "Callable[[str], str | None]"
-"""Returns the text of a row, or None."""
+"""Returns the text of a row, or None. The evaluations for one entry get the same object, and no others do."""
 
 
 class Evaluation(NamedTuple):

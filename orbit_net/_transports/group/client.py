@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,13 +14,14 @@ from orbit_net._transports.group.clock import LAG_ROW
 from orbit_net._transports.group.entries import ENABLE, ENVELOPE, encode, encode_part, new_id
 from orbit_net._transports.group.evaluator import LeaderNotReady, too_large
 from orbit_net._transports.group.state import MAX_RESULT
-from orbit_net._transports.raft.applying.waiters import Applied
+from orbit_net._transports.raft.applying.waiters import Applied, PendingRequest
 from orbit_net.errors import OutcomeUnknown, ProposalDropped, RaftError
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping, Sequence, Set
+    from collections.abc import Callable, Collection, Mapping, Sequence, Set
 
     from orbit_net._transports.common.idempotency import IdempotencyKey
+    from orbit_net._transports.raft.forwarding.forwarder import Forwarder
     from orbit_net._transports.raft.node import RaftNode
 
 _NOT_STORED: Final = (
@@ -108,10 +110,38 @@ class SystemClient:
         self, request: Any, key: IdempotencyKey | None, timeout: float, send_by: float = inf, *, resends: float = inf
     ) -> Outcome:
         """Have the leader evaluate a request, once system entries are enabled. ``resends`` further leaders get it."""
+        forwarder = self._node.forwarder()
+        outcome: Outcome = await forwarder.wait(
+            self.start(request, key, anyio.current_time() + timeout, send_by, resends)
+        )
+        return outcome
+
+    @cached_property
+    def forwarder(self) -> Forwarder:
+        """Ends the requests of :meth:`start`. It exists once the node has started."""
+        return self._node.forwarder()
+
+    def start(
+        self,
+        request: Any,
+        key: IdempotencyKey | None,
+        deadline: float,
+        send_by: float,
+        resends: float,
+        wake: Callable[[], None] | None = None,
+    ) -> PendingRequest:
+        """Begin what :meth:`submit` does, on the node's event loop; see :meth:`Forwarder.start`."""
         part = encode_part(key, request)
-        if (size := len(part) + ENVELOPE) > (limit := self._node.config.core.max_bytes):
-            return Outcome(Verdict.TOO_LARGE, too_large(size, limit), 0)
-        return await self._node.submit(part, timeout, send_by, resends)
+        size = len(part) + ENVELOPE
+        if size <= self._max_bytes:
+            return self.forwarder.start(part, deadline, send_by, resends, wake)
+        refused = PendingRequest(wake)
+        refused.succeed(Outcome(Verdict.TOO_LARGE, too_large(size, self._max_bytes), 0))
+        return refused
+
+    @cached_property
+    def _max_bytes(self) -> int:
+        return self._node.config.core.max_bytes
 
     async def join_queue(self, lock: str, timeout: float) -> None:
         """Add this node to the queue of a lock. Raises like a proposal."""

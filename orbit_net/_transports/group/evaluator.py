@@ -31,6 +31,7 @@ from orbit_net.errors import ProposalDropped
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from orbit_net._transports.common.replication import Read
     from orbit_net._transports.group.clock import KeyClock
     from orbit_net._transports.group.dispatch import Dispatcher
     from orbit_net._transports.group.state import SystemState
@@ -74,7 +75,7 @@ class _Plan(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """A decoded request. ``key`` has the fields of its idempotency key, and ``digests`` the further ones of each part."""
+    """A decoded request. ``key`` has the fields of its idempotency key, and ``digests`` those of each part."""
 
     identity: str
     kind: str
@@ -96,8 +97,10 @@ class Evaluator:
         self._requests = requests
         self._term = 0
         self._appended: deque[tuple[int, _Plan]] = deque()
-        self._rows: dict[str, tuple[int, str | None]] = {}
-        """The index and the text of the last write of each row in the overlay."""
+        self._rows: dict[str, str | None] = {}
+        """The text of the last write of each row in the overlay."""
+        self._row_indexes: dict[str, int] = {}
+        """The index of that write."""
         self._receipts: dict[str, Receipt] = {}
 
     def append(
@@ -138,7 +141,7 @@ class Evaluator:
 
     def _may_skip_log(self, kind: str, value: Any) -> bool:
         if kind == "many":
-            return all([self._requests.may_skip_log(part[-1]) for part in value])
+            return all(self._requests.may_skip_log(fields) for _, fields in value)
         return kind == "request" and self._requests.may_skip_log(value)
 
     # --- the overlay -----------------------------------------------------------------------------
@@ -146,25 +149,30 @@ class Evaluator:
     def _trim_overlay(self, term: int, applied: int) -> None:
         """Discard what is applied, and all of an earlier term."""
         if term != self._term:
-            self._term, self._appended, self._rows, self._receipts = term, deque(), {}, {}
+            self._term = term
+            self._appended.clear()
+        if not self._appended or self._appended[-1][0] <= applied:
+            self._appended = deque()
+            self._rows = {}
+            self._row_indexes = {}
+            self._receipts = {}
         while self._appended and self._appended[0][0] <= applied:
             index, plan = self._appended.popleft()
             for row in plan.writes:
-                if self._rows[row][0] == index:
-                    del self._rows[row]
+                if self._row_indexes[row] == index:
+                    del self._rows[row], self._row_indexes[row]
             for name, receipt in plan.receipts.items():
                 if self._receipts[name] is receipt:
                     del self._receipts[name]
 
     def _add_to_overlay(self, index: int, plan: _Plan) -> None:
         self._appended.append((index, plan))
-        for row, text in plan.writes.items():
-            self._rows[row] = index, text
+        self._rows.update(plan.writes)
+        self._row_indexes.update(dict.fromkeys(plan.writes, index))
         self._receipts.update(plan.receipts)
 
     def _read(self, row: str) -> str | None:
-        written = self._rows.get(row)
-        return self.state.table.get(row) if written is None else written[1]
+        return self._rows[row] if row in self._rows else self.state.table.get(row)
 
     # --- requests --------------------------------------------------------------------------------
 
@@ -239,10 +247,13 @@ class Evaluator:
             now = self._key_time(core, wall)
         limit = core.config.max_bytes
         shared = SharedEntry(core.log.last_index + 1, limit, now, self._read)
+        read = shared.read
         for part, (fields, value) in enumerate(parts):
             try:
-                key = None if fields is None else _key_of(fields, digests, part)
-                is_added = self._add_part(shared, key, value)
+                if fields is None:
+                    is_added = shared.add(self._requests.evaluate(value, read), None)
+                else:
+                    is_added = self._add_keyed(shared, _key_of(fields, digests, part), value, read)
             except _INVALID as error:
                 is_added = shared.answer(None, _cannot_evaluate(core, error))
             if not (is_added and shared.has_room) or is_late():
@@ -255,12 +266,11 @@ class Evaluator:
         taken = len(shared.outcomes)
         return _Plan(entry, shared.writes, shared.receipts, taken if taken < len(parts) else 0)
 
-    def _add_part(self, shared: SharedEntry, key: IdempotencyKey | None, value: Any) -> bool:
-        if key is not None and (
-            answer := self._answer_for_key("request", key, shared.now, shared.receipts, shared.limit)
-        ):
+    def _add_keyed(self, shared: SharedEntry, key: IdempotencyKey, value: Any, read: Read) -> bool:
+        answer = self._answer_for_key("request", key, shared.now, shared.receipts, shared.limit)
+        if answer is not None:
             return shared.answer(*answer)
-        return shared.add(self._requests.evaluate(value, shared.read), key)
+        return shared.add(self._requests.evaluate(value, read), key)
 
     def _plan_command(self, identity: str, key: IdempotencyKey, command: str, index: int, now: int) -> _Plan:
         entry = encode(identity, "command", _stamp(key, now), key.name in self._receipts, command)
@@ -277,7 +287,8 @@ class Evaluator:
         return _plan_own(identity, token, {TOKEN_ROW: str(token), **queue})
 
     def _plan_writes(self, identity: str, key: IdempotencyKey | None, value: Any, index: int, now: int) -> _Plan:
-        evaluation = self._requests.evaluate(value, self._read)
+        read = self._read  # a new object for each entry
+        evaluation = self._requests.evaluate(value, read)
         if key is None or not evaluation.is_success:
             return _Plan(encode(identity, "writes", *evaluation, None), evaluation.writes)
         line = digests_line(key)

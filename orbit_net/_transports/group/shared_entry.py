@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 _SUCCEEDED: Final = Verdict.SUCCEEDED.value
 _FAILED: Final = Verdict.FAILED.value
 _REPEATED: Final = Verdict.REPEATED.value
+_VERDICTS: Final = {verdict.value: verdict for verdict in Verdict}
+"""Hot path: calling the enum takes five times as long."""
 _ESCAPED: Final = 6
 """The most bytes for one character of a string in JSON. One byte of a string that is itself JSON needs two."""
 _AROUND: Final = 64
@@ -58,22 +60,26 @@ class SharedEntry:
     def add(self, evaluation: Evaluation, key: IdempotencyKey | None) -> bool:
         """Add an evaluated request, unless it may not fit beside the others. Return whether it is added."""
         is_success, result, writes = evaluation
-        text = write_unicode_json(result)
-        size = _AROUND + len(text.encode())
+        receipt = ""
+        if key is not None and is_success:
+            receipt = write_unicode_json(result) + digests_line(key)
+            size = 2 * _AROUND + _ESCAPED * (len(key.name) + len(key.fingerprint)) + 3 * len(receipt.encode())
+        elif type(result) is str and result.isascii() and result.isprintable():  # hot path: no need to encode it
+            size = _AROUND + 2 * len(result)
+        else:
+            size = _AROUND + len(write_unicode_json(result).encode())
         for row, written in writes.items():
             size += _AROUND + _ESCAPED * len(row)
             if written is not None:
                 size += (2 if written.isascii() else _ESCAPED) * len(written)
-        key = key if is_success else None
-        if key is not None:
-            text += digests_line(key)
-            size += _AROUND + _ESCAPED * (len(key.name) + len(key.fingerprint)) + 2 * len(text.encode())
-        outcome = None if is_success and result is None else (_SUCCEEDED if is_success else _FAILED, result)
+        verdict = _SUCCEEDED if is_success else _FAILED
+        outcome = None if is_success and result is None else (verdict, result)
         if not self._append(outcome, size):
             return False
-        self.writes.update(writes)
-        if key is not None:
-            self.receipts[key.name] = Receipt(key.fingerprint, self.now + key.ttl, self._index, text)
+        if writes:
+            self.writes |= writes
+        if key is not None and receipt:
+            self.receipts[key.name] = Receipt(key.fingerprint, self.now + key.ttl, self._index, receipt)
         return True
 
     def answer(self, verdict: Verdict | None, text: str, first_index: int = 0) -> bool:
@@ -113,4 +119,4 @@ def _outcome(index: int, verdict: str | None, result: Any, first_index: int = 0)
         return ProposalDropped(result)
     if verdict == _REPEATED:
         return repetition(first_index, result)
-    return Outcome(Verdict(verdict), result, index)
+    return Outcome(_VERDICTS[verdict], result, index)

@@ -79,7 +79,7 @@ if TYPE_CHECKING:
     from orbit_net._base.aio.closing import Caller
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.common.feature_settings import CoreConfig, RaftConfig
-    from orbit_net._transports.common.replication import EvaluationTask, Outcome, Routes
+    from orbit_net._transports.common.replication import EvaluationTask, Routes
     from orbit_net._transports.raft.applying.waiters import PendingRequest
     from orbit_net._transports.raft.commands import RaftCommand
     from orbit_net._transports.raft.core.messages import CoreStatus, Message
@@ -502,11 +502,11 @@ class RaftNode:
             return self._forwarder.propose(command, timeout)
         return self._propose_here(driver, command, timeout)
 
-    def submit(self, part: bytes, timeout: float, send_by: float, resends: float) -> Awaitable[Outcome]:
-        """Have the leader evaluate a part, on a node that forwards. Await the outcome."""
+    def forwarder(self) -> Forwarder:
+        """Return the forwarder of a node that has one. Raises before the start, and on another event loop."""
         self._here()
         assert self._forwarder is not None
-        return self._forwarder.submit(part, timeout, send_by, resends)
+        return self._forwarder
 
     async def _propose_here(self, driver: Driver, command: bytes, timeout: float) -> Applied:
         return Applied(*await self._settle(driver, timeout, driver.propose(command)))
@@ -518,6 +518,7 @@ class RaftNode:
         finally:
             driver.timers.cancel(timer)
             driver.forget(waiter)
+            waiter.note_end()
         # Check the waiter, not the clock: the result may have arrived in the same iteration as the timeout.
         if not waiter.done:
             raise OutcomeUnknown("the Raft proposal timed out; it may still be applied")

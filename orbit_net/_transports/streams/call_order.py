@@ -94,8 +94,8 @@ a new trail, and looks up the actor's host again.
 Calls without a line
 --------------------
 
-An invocation of a local actor is usually the only one in flight for that actor, and so has no order to keep. To save
-time, it starts without a :class:`Line` or a :class:`Place`.
+An invocation is usually the only one in flight for its actor, and so has no order to keep. To save time, that of a
+client or of a local actor starts without a :class:`Line` or a :class:`Place`.
 
 Those two objects are created later if they turn out to be needed: when a second invocation of the actor starts, or when
 the first is rejected or fails. They are then set up as if they had existed from the start.

@@ -15,7 +15,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import replace
 from functools import partial
 from inspect import isawaitable
 from math import inf
@@ -40,7 +39,7 @@ from orbit_net._transports.streams.arguments import unwrapped
 from orbit_net._transports.streams.callbacks import Callbacks
 from orbit_net._transports.streams.failure import failure_of, is_declared
 from orbit_net._transports.streams.guarantees import check_needs_no_state
-from orbit_net._transports.streams.handshake import DRAINED, INTRODUCES
+from orbit_net._transports.streams.handshake import BATCH_FORMAT, BATCHES, DRAINED, INTRODUCES
 from orbit_net._transports.streams.invocation_report import InvocationReport
 from orbit_net._transports.streams.memory_quota import MOST_UNANSWERED, Budget
 from orbit_net._transports.streams.session import Session
@@ -130,6 +129,9 @@ class OrbitConnectionService(ConnectionServiceBase):
     _runs_users_code = True
     """Whether an invocation's task runs a callback, which is then cancelled by ``ServerSettings.cancellation``."""
 
+    _takes_batches = False
+    """Whether a link may send its invocations in batches."""
+
     def __init__(
         self,
         node_id: NodeId,
@@ -205,6 +207,7 @@ class OrbitConnectionService(ConnectionServiceBase):
             gate=self._gate,
             budget=self._budget,
             routes=self._routes,
+            takes_batches=self._takes_batches,
             limit=self._max_in_flight,
             max_message=self._max_message,
             drop_warnings=self._drop_warnings,
@@ -212,7 +215,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         )
         stream.on_drain(session.finish)
         # Some clients, such as tonic's, wait for the response headers before they send their first message.
-        await stream.send_initial_metadata(metadata=None if stream.headers_sent else {DRAINED: INTRODUCES})
+        await stream.send_initial_metadata(metadata=None if stream.headers_sent else self._headers(session))
         if self._finishing:
             session.finish()
         self._sessions[session] = None
@@ -225,6 +228,12 @@ class OrbitConnectionService(ConnectionServiceBase):
         if not is_complete:
             text = f"the node {self._node_id} is shutting down; the requests without a response have not run"
             raise GRPCError(Status.UNAVAILABLE, text)
+
+    def _headers(self, session: Session) -> dict[str, str]:
+        headers = {DRAINED: INTRODUCES}
+        if session.takes_batches:
+            headers[BATCHES] = BATCH_FORMAT
+        return headers
 
     def _trailers(self) -> dict[str, str]:
         return {DRAINED: "drained"}
@@ -297,12 +306,11 @@ def start_report(audience: Audience, invocation: Invocation, *, is_link: bool) -
 
     An invocation without trace context has that of its stream, unless the stream is a link, which many callers share.
     """
-    fields = list(invocation.context)
+    fields = CallbackFields(invocation.context)
     if not (fields or is_link):
         metadata = current_call().metadata
-        fields = [(key, value) for key, value in metadata.items() if key in _TRACE_HEADERS and isinstance(value, str)]
-    reported = replace(invocation, method=invocation.method[:_MAX_REPORTED_METHOD])
-    return InvocationReport(audience, "server", reported, CallbackFields(fields))
+        fields += [(key, value) for key, value in metadata.items() if key in _TRACE_HEADERS and isinstance(value, str)]
+    return InvocationReport(audience, "server", invocation.reference, invocation.method[:_MAX_REPORTED_METHOD], fields)
 
 
 def answer_about(node_id: NodeId, message: WireMessage, received: Received) -> None:

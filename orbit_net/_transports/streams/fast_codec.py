@@ -49,6 +49,7 @@ _TIMEOUT, _LEASE, _CLIENT = b"\xa0\x06", b"\xa8\x06", b"\xba\x06"
 _REQUEST, _RESPONSE, _VALUE = 0x22, 0x2A, 0x0A
 _REFERENCE, _METHOD, _ARGUMENTS, _REROUTED = 0x0A, 0x12, 0x1A, b"\x20\x01"
 _DURABLE = b"\xba\x06"
+_BATCH = b"\xc2\x06"
 _ACTOR_TYPE, _KEY, _STRING_KEY = 0x0A, 0x12, 0x0A
 
 _SHORT_KEY: Final = 64
@@ -103,6 +104,12 @@ def written_short(
     return b"".join(data)
 
 
+def written_batch(text: str) -> bytes:
+    """Encode a message that has only the field ``batch``."""
+    data = text.encode()
+    return _BATCH + write(len(data)) + data
+
+
 def _field(tag: int, data: bytes) -> bytes:
     size = len(data)
     return _SHORT[tag][size] + data if size < 128 else b"%c%b%b" % (tag, write(size), data)
@@ -142,6 +149,17 @@ def read_short(data: bytes) -> tuple[int, Content, NodeId | None, Target | None,
     try:
         return _message(data)
     except (_OtherFormError, IndexError, ValueError, OrbitError):
+        return None
+
+
+def read_batch(data: bytes) -> str | None:
+    """Invert :func:`written_batch`, or return None for any other message."""
+    if not data.startswith(_BATCH):
+        return None
+    try:
+        begin, end = _span(data, 1, _BATCH[1])
+        return data[begin:].decode() if end == len(data) else None
+    except (IndexError, ValueError, OrbitError):
         return None
 
 

@@ -30,6 +30,13 @@ STAYS: Final = "orbit-node-stays"
 INTRODUCES: Final = "introduces"
 """That key's value in the response headers, which announces that the node will answer the handshake."""
 
+BATCHES: Final = "orbit-batches"
+"""The response header by which a node announces that it reads :mod:`.batches`. Its value is their format."""
+BATCH_FORMAT: Final = "1"
+
+NAMES_LEADER: Final = "orbit-names-leader"
+"""The response header by which a node announces that the source of each result is the leader of its Raft group."""
+
 HANDSHAKE_ID: Final = 0
 """The message ID of the handshake. A link's requests start at 1."""
 
@@ -60,7 +67,12 @@ class UnidentifiedPeers:
 
 
 class Handshake:
-    """Runs the handshake on each stream of a link. ``unidentified`` is true if the peer did not identify itself."""
+    """Runs the handshake on each stream of a link.
+
+    Attributes:
+        unidentified: Whether the peer did not identify itself.
+        names_leader: Whether it has sent the header :data:`NAMES_LEADER`.
+    """
 
     def __init__(
         self,
@@ -77,6 +89,7 @@ class Handshake:
         self._wait = settings.greeting_wait
         self._unidentified_peers = unidentified_peers
         self.unidentified = False
+        self.names_leader = False
 
     def request(self) -> WireMessage:
         """Return the request for the peer's node ID."""
@@ -93,7 +106,9 @@ class Handshake:
             return None
         await stream.send_message(self.request().to_proto())
         if self._mode == "required" or await self._introduces(stream):
-            return self._on_answer(await stream.recv_message())
+            node = self._on_answer(await stream.recv_message())
+            self.names_leader = NAMES_LEADER in (stream.initial_metadata or ())
+            return node
         # One version of Orbit-RS ignores the request. Do not wait again for a peer that ignored it before; :meth:`late`
         # handles a response that arrives after all.
         if (self._peer, self._target) in self._unidentified_peers:

@@ -22,6 +22,7 @@ from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.http2.keepalive import PacedKeepalive
 from orbit_net._rpc.transport.timers import Timers
 from orbit_net._transports.common.auth.cluster_security import presented
+from orbit_net._transports.common.model.frozen import builder
 from orbit_net._transports.streams.caller_credentials import CallerCredentials
 from orbit_net._transports.streams.fault import Fault, HopFailed, rejection
 from orbit_net._transports.streams.handshake import Handshake, UnidentifiedPeers
@@ -52,17 +53,19 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from orbit_net._transports.streams.call_order import Forwarding, Place
+    from orbit_net._transports.streams.call_order import Forwarding, Place, Route
     from orbit_net._transports.streams.caller_credentials import Credential
     from orbit_net._transports.streams.link_streams import Carry
     from orbit_net._transports.streams.reply_to import ReplyTo
     from orbit_net.client import OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
-    from orbit_net.model import Content, NodeId, Target
+    from orbit_net.model import Content, Invocation, NodeId, Target
     from orbit_net.net import Credentials, Peer
     from orbit_net.security import ClusterSecurity
 
 _log = logging.getLogger("orbit_net.messaging")
+
+_new_message: Final = builder(Message)
 
 _SHARED_INTERCEPTORS: Final = (
     "Interceptors run for a stream that callers share, without their context variables: "
@@ -536,6 +539,20 @@ class NodeLink(Link):
         pending.place, pending.credential = place, place.credential
         place.pending = pending
         self._start(pending)
+
+    def start_alone(self, invocation: Invocation, route: Route, until: float) -> AwaitedInvocation:
+        """Send the first attempt of a client's invocation that has no line, like :meth:`start`."""
+        message = _new_message(next(self._numbers), invocation, self.source)
+        pending = AwaitedInvocation(message, self._timers.new_wakeup(), idempotent=False, until=until)
+        pending.invocation = invocation
+        pending.route = route
+        self._start(pending)
+        return pending
+
+    @property
+    def names_leader(self) -> bool:
+        """Whether the source of each result from the peer is the leader of a Raft group, which runs all actors."""
+        return self._handshake.names_leader
 
     def finish(self, pending: AwaitedInvocation) -> None:
         """Release a request after its outcome, or after the cancellation of its caller."""

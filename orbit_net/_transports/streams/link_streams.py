@@ -19,13 +19,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import anyio
 
 from orbit_net._base.aio.backend import current_backend
+from orbit_net._transports.streams.batches import BatchWriter, results_in
 from orbit_net._transports.streams.caller_credentials import opening_with
 from orbit_net._transports.streams.failure import refusal
-from orbit_net._transports.streams.handshake import DRAINED, HANDSHAKE_ID, STAYS
+from orbit_net._transports.streams.handshake import BATCH_FORMAT, BATCHES, DRAINED, HANDSHAKE_ID, STAYS
 from orbit_net._transports.streams.sizes import check_request
-from orbit_net._transports.streams.wire_message import WireMessage, writer_for
+from orbit_net._transports.streams.wire_message import WireMessage, is_retyped, writer_for
 from orbit_net.errors import ConfigurationError, ConnectionLost, EncodeError, OrbitError, RpcError
-from orbit_net.model import Invocation
+from orbit_net.model import Invocation, InvocationValue
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
@@ -69,14 +70,17 @@ class LinkStream:
         read: The IDs of requests that the peer is known to have read.
         before_barrier: The IDs of the requests in front of the barrier in flight, or None without one.
         is_open: False once it has ended, or is being closed.
+        takes_batches: Whether the peer reads batches, and nothing here must see each message.
     """
 
-    __slots__ = ("before_barrier", "call", "is_open", "node", "read", "unanswered", "used_at", "write")
+    __slots__ = ("before_barrier", "call", "is_open", "node", "read", "takes_batches", "unanswered", "used_at", "write")
 
     def __init__(self, call: ClientStream[Any, Any], node: NodeId | None, now: float) -> None:
         self.call = call
         self.write = writer_for(call)
         call.batch_writes = True
+        headers = call.initial_metadata
+        self.takes_batches = headers is not None and headers.get(BATCHES) == BATCH_FORMAT and is_retyped(self.write)
         self.node = node
         self.unanswered: dict[int, int | None] = {}
         self.read: Collection[int] = ()
@@ -180,28 +184,40 @@ class LinkStreams:
 
     async def _receive(self, stream: LinkStream) -> OrbitError:
         in_flight = self._in_flight
+        vary = self._credentials.vary
         try:
             while True:
                 received = await stream.call.recv_message()
                 if received is None:
                     return ConnectionLost(f"{self._peer} ended the stream")
-                if received.message_id not in stream.unanswered:  # a handshake, a barrier or a late response
+                if received.message_id in stream.unanswered:
+                    pending = in_flight.answered(received.message_id)
+                    assert pending is not None
+                    pending.read(received, self._peer)
+                elif received.batch:
+                    self._take_results(stream, received.batch)
+                else:  # a handshake, a barrier or a late response
                     self._handshake.late(received)
                     if received.message_id == HANDSHAKE_ID and stream.before_barrier is not None:
                         stream.read, stream.before_barrier = stream.before_barrier, None
                         self._work.set()
                     continue
-                pending = in_flight.answered(received.message_id)
-                assert pending is not None
-                pending.read(received, self._peer)
                 if in_flight.closed and not in_flight:
                     return ConnectionLost(f"{self._peer} has shut down")
                 if self._admission.waiting:
                     self._admission.advance()
-                if pending.credential and (in_flight.queued or len(self._streams) > 1):  # held requests, idle streams
+                if vary and (in_flight.queued or len(self._streams) > 1):  # held requests, idle streams
                     self._work.set()
         except OrbitError as error:
             return error
+
+    def _take_results(self, stream: LinkStream, batch: str) -> None:
+        source, results = results_in(batch)
+        for number, value in results:
+            if number in stream.unanswered:  # otherwise its caller has left
+                pending = self._in_flight.answered(number)
+                assert pending is not None
+                pending.answer(InvocationValue(value), source)
 
     def _remove(self, credential: Credential, stream: LinkStream, end: StreamEnd) -> bool:
         """Handle the end of a stream. Return whether it ends the connection."""
@@ -264,8 +280,12 @@ class LinkStreams:
                 if vary and not pending.credential and isinstance(pending.message.content, Invocation):
                     await self._give_own_credential(pending)
                     continue
-                in_flight.take(pending, stream)
                 stream.used_at = now = self._now()
+                if stream.takes_batches and (batch := self._take_batch(pending, stream, now)) is not None:
+                    await self._notify(stream, batch)
+                    self._admission.advance()
+                    continue
+                in_flight.take(pending, stream)
                 try:
                     message = pending.wire(now, unidentified=self._handshake.unidentified)
                     check_request(message, self._max_message)
@@ -277,6 +297,25 @@ class LinkStreams:
                     stream.is_open = False  # its receive loop gets the same error
                 if self._admission.waiting:
                     self._admission.advance()
+
+    def _take_batch(self, first: PendingInvocation, stream: LinkStream, now: float) -> WireMessage | None:
+        """Take the next requests for a stream, up to one that must travel alone. None if the ``first`` must."""
+        in_flight = self._in_flight
+        writer = BatchWriter()
+        if not writer.add(first, now):
+            return None
+        in_flight.take(first, stream)
+        while not writer.is_full:
+            if self._credentials.vary:
+                pending, its_stream = self._choose()
+                if pending is None or its_stream is not stream or not pending.credential:
+                    break
+            elif (pending := in_flight.first()) is None:
+                break
+            if not writer.add(pending, now):
+                break
+            in_flight.take(pending, stream)
+        return writer.batch()
 
     async def _send_no_request(self) -> None:
         """Send a barrier if one is needed. Otherwise close idle streams, and wait for work."""
@@ -297,7 +336,7 @@ class LinkStreams:
             if stream.is_open:
                 await stream.call.send_message(stream.write(message))
         except OrbitError:
-            stream.is_open = False
+            stream.is_open = False  # its receive loop gets the same error
 
     async def _give_own_credential(self, pending: PendingInvocation) -> None:
         """Give the link's current credential to an invocation without a caller here, such as a forwarded one."""

@@ -105,6 +105,11 @@ class PendingInvocation:
         self.repeated = True
         self.message = replace(self.message, attempts=self.message.attempts + 1)
 
+    def timeout_ms(self, now: float) -> int:
+        """Return the remaining timeout for the peer."""
+        left = self.until - now  # minus infinity if the caller is being cancelled
+        return int(1_000 * min(left, _MAX_TIMEOUT)) if left > 0.001 else 1
+
     def wire(self, now: float, *, unidentified: bool) -> WireMessage:
         """Return the request in the form that the peer accepts, with its remaining timeout and the target's lease.
 
@@ -117,14 +122,13 @@ class PendingInvocation:
             content = unwrapped(content)
             if unidentified:
                 content = in_order(content)
-        left = self.until - now  # minus infinity if the caller is being cancelled
         return WireMessage(
             message.message_id,
             content,
             message.source,
             message.target,
             message.attempts,
-            int(1_000 * min(left, _MAX_TIMEOUT)) if left > 0.001 else 1,
+            self.timeout_ms(now),
             self.lease,
             self.client or "",
         )
@@ -158,11 +162,27 @@ class AwaitedInvocation(PendingInvocation):
     """A request for which a local task waits. ``event`` is set when it completes.
 
     If it may be retried, it returns to its ``place`` immediately: a new invocation can be made before its task runs.
+    If it has no place yet, ``has_returned`` records that. Such a request has its ``invocation`` and ``route``.
     """
 
-    __slots__ = ("caller", "content", "error", "event", "fault", "place", "reached", "source", "timer")
+    __slots__ = (
+        "caller",
+        "content",
+        "error",
+        "event",
+        "fault",
+        "has_returned",
+        "invocation",
+        "place",
+        "reached",
+        "route",
+        "source",
+        "timer",
+    )
 
     timer: Timer
+    invocation: Invocation
+    route: Route
 
     def __init__(self, message: Message, event: Wakeup, *, idempotent: bool, until: float) -> None:
         super().__init__(message, idempotent=idempotent, until=until)
@@ -174,6 +194,7 @@ class AwaitedInvocation(PendingInvocation):
         self.source: NodeId | None = None
         self.error: OrbitError | None = None
         self.reached = True
+        self.has_returned = False
 
     @property
     def wanted(self) -> bool:
@@ -219,6 +240,7 @@ class AwaitedInvocation(PendingInvocation):
             self._end()
 
     def _return_to_place(self) -> None:
+        self.has_returned = True
         if self.place is not None:
             self.place.line_up()
 
@@ -230,11 +252,10 @@ class AwaitedInvocation(PendingInvocation):
 class LocalInvocation(AwaitedInvocation):
     """A request for an actor of this node. No link carries it, so it has no message and no size.
 
-    ``has_returned`` records that it would have returned to its place, if it has none yet. ``relay`` is the request
-    that forwards it, if its actor turns out to be on another node.
+    ``relay`` is the request that forwards it, if its actor turns out to be on another node.
     """
 
-    __slots__ = ("call_variables", "has_returned", "invocation", "relay", "route")
+    __slots__ = ("call_variables", "relay")
 
     call_variables: CallVariables
 
@@ -250,10 +271,6 @@ class LocalInvocation(AwaitedInvocation):
         self.relay: RelayedInvocation | None = None
         self.over = self.repeated = self.has_returned = False
         self.reached = True
-
-    def _return_to_place(self) -> None:
-        self.has_returned = True
-        super()._return_to_place()
 
 
 class RelayedInvocation(PendingInvocation):

@@ -9,6 +9,7 @@ from ipaddress import IPv6Address, ip_address, ip_network
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import anyio
+from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from orbit_net._base.aio.backend import LoneSignal, current_backend
@@ -17,6 +18,7 @@ from orbit_net._rpc.interceptors.authentication import current_authentication
 from orbit_net._transports.common.auth.member_gate import RECHECK_AFTER, check_claim
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR, DurableInvocation
 from orbit_net._transports.streams.backlog import Backlog
+from orbit_net._transports.streams.batches import batch_of_results, invocations_in
 from orbit_net._transports.streams.failure import refusal
 from orbit_net._transports.streams.grant import Grant
 from orbit_net._transports.streams.handshake import HANDSHAKE_ID
@@ -25,7 +27,7 @@ from orbit_net._transports.streams.inbox import LONG_PAUSE, Inbox
 from orbit_net._transports.streams.memory_quota import footprint
 from orbit_net._transports.streams.reply_to import PLATFORM, TIMED_OUT
 from orbit_net._transports.streams.sizes import ENVELOPE, WIDEST, oversized_result
-from orbit_net._transports.streams.wire_message import WireMessage, opened, writer_for
+from orbit_net._transports.streams.wire_message import WireMessage, is_retyped, opened, writer_for
 from orbit_net.errors import DecodeError, EncodeError
 from orbit_net.model import (
     Failure,
@@ -132,10 +134,13 @@ class StreamPeer:
         # A stream that holds nothing must read on: no release of its own would wake it.
         return self._held > 0 and self._held > self._allowance.room
 
-    def admit(self, received: Received, invocation: Invocation, client: str) -> Failure | InvocationFailure | None:
+    def admit(
+        self, received: Received, invocation: Invocation, client: str, message_size: int
+    ) -> Failure | InvocationFailure | None:
         """Authorize an invocation and charge it to its caller. Returns the rejection, or None.
 
-        ``client`` is the host of the client on whose behalf a node has forwarded it.
+        ``client`` is the host of the client on whose behalf a node has forwarded it. It has arrived in
+        ``message_size`` bytes.
         """
         is_node = self.is_node(received.source)
         sent_on = invocation.reason is InvocationReason.REROUTED or invocation.declined
@@ -145,7 +150,7 @@ class StreamPeer:
                 reason = "only cluster members may forward invocations"
                 self._gate.refusal(self._call.peer, reason)
                 return Failure(reason)
-        elif not is_node and (isinstance(invocation, DurableInvocation) or invocation.method == REMIND):
+        elif self._routes and not is_node and _may_need_member(invocation):
             is_node = self._has_joined(received.source)  # only members may run transactions
         # The runtime's own methods are not the application's to authorize, unless a client calls them.
         if self._authorizes and not (is_node and not client and invocation.method in (RELEASE, REMIND, REPAIR)):
@@ -163,11 +168,11 @@ class StreamPeer:
             received.call_variables = self.forwarded
         if invocation.method == REMIND:  # a reminder has no caller, whichever node finds that it is due
             received.call_variables = None
-        size = footprint(invocation, self._call.message_size)
+        size = footprint(invocation, message_size)
         if not allowance.take(size, held):
             # Commas inside a long string inflate the estimate, so refine it if the raw text would fit.
-            if self._call.message_size <= allowance.room:
-                size = footprint(invocation, self._call.message_size, precise=True)
+            if message_size <= allowance.room:
+                size = footprint(invocation, message_size, precise=True)
             if not allowance.take(size, held):
                 return _too_much(size, allowance)
         received.allowance, received.size = allowance, size
@@ -183,6 +188,10 @@ class StreamPeer:
 
     def __repr__(self) -> str:
         return f"<StreamPeer {self._node or self._host}, {self._held} bytes unanswered>"
+
+
+def _may_need_member(invocation: Invocation) -> bool:
+    return isinstance(invocation, DurableInvocation) or invocation.method == REMIND
 
 
 def _too_much(size: int, allowance: Allowance) -> Failure | InvocationFailure:
@@ -230,7 +239,8 @@ class Session:
 
     At the limit, reading pauses, which applies backpressure through flow control. A request that exceeds ``budget`` is
     rejected, and a node retries it. An anonymous client would not, so its stream is paused earlier instead. ``gate``,
-    ``budget`` and ``routes`` configure the :class:`StreamPeer`. A forged node ID ends the stream.
+    ``budget`` and ``routes`` configure the :class:`StreamPeer`. A forged node ID ends the stream. So does a batch
+    that is malformed, or comes without ``takes_batches``.
 
     After :meth:`finish`, OK must not hide requests that were never read. The server cannot see what a peer is about to
     send, so the status depends on what is known:
@@ -249,6 +259,7 @@ class Session:
         gate: MemberGate,
         budget: Budget,
         routes: bool,
+        takes_batches: bool,
         limit: int,
         max_message: int,
         drop_warnings: LogRateLimiter,
@@ -258,6 +269,10 @@ class Session:
         self._stream: ServerStream[Any, Any] = stream
         stream.batch_writes = True
         self._writer: Callable[[WireMessage], Any] = writer_for(stream)
+        self.takes_batches = takes_batches and is_retyped(self._writer)
+        """False if an interceptor must see each invocation as a message."""
+        self._has_had_batch = False
+        self._link_source: NodeId | None = None
         self._receive = receive
         authenticated = current_authentication()
         self._grant = None if authenticated is None else Grant(authenticated)
@@ -356,42 +371,78 @@ class Session:
             self._reading.cancel()
 
     async def _read(self) -> None:
-        backlog, grant = self._backlog, self._grant
+        grant = self._grant
         async for message in self._stream:
+            if message.batch:
+                await self._read_batch(message.batch)
+                del message
+                continue
             self._unanswered += 1
             if grant is None or self.now() < grant.expires or not _is_invocation(message):
-                self._take(message)
+                self._take(message, self._stream.message_size)
             else:
-                await self._verify_and_take(message, grant)
+                arrival = self._open_inbox().arrival_of_last(self.now())
+                await self._verify_and_take(message, self._stream.message_size, arrival, grant)
             del message  # do not keep it alive while waiting for the next one
-            # Unread messages hold the stream's flow-control window, so the queue builds up at the peer.
-            while self._unanswered >= self._limit or backlog.is_full or (not self.introduced and self._peer.is_greedy):
-                inbox = self._inbox or self._open_inbox()
-                if inbox.is_exhausted:
-                    break
-                inbox.pause()
-                try:
-                    await self._room.wait()
-                finally:
-                    inbox.resume()
+            if self._must_pause():
+                await self._wait_for_room()
         self._is_half_closed = True
 
-    async def _verify_and_take(self, message: WireMessage | MessageProto, grant: Grant) -> None:
+    async def _read_batch(self, batch: str) -> None:
+        """Take the invocations of a batch, each as if it had arrived alone at the same time."""
+        try:
+            if not (self.takes_batches and self.is_link):
+                raise DecodeError("this stream takes no batches")
+            messages = invocations_in(batch, self._link_source)
+        except DecodeError as error:
+            raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from None
+        self._has_had_batch = True
+        grant = self._grant
+        size = self._stream.message_size // len(messages)
+        arrival = self.now() if self._inbox is None else self._inbox.arrival_of_last(self.now())
+        for message in messages:
+            self._unanswered += 1
+            if grant is None or self.now() < grant.expires:
+                self._take(message, size, None, arrival)
+            else:
+                await self._verify_and_take(message, size, arrival, grant)
+            if self._must_pause():
+                await self._wait_for_room()
+
+    def _must_pause(self) -> bool:
+        if self._unanswered >= self._limit or self._backlog.is_full:
+            return True
+        return not self.introduced and self._peer.is_greedy
+
+    async def _wait_for_room(self) -> None:
+        """Pause the reading. Unread messages hold the stream's flow-control window, so the queue builds at the peer."""
+        while self._must_pause():
+            inbox = self._inbox or self._open_inbox()
+            if inbox.is_exhausted:
+                return
+            inbox.pause()
+            try:
+                await self._room.wait()
+            finally:
+                inbox.resume()
+
+    async def _verify_and_take(
+        self, message: WireMessage | MessageProto, size: int, arrival: float, grant: Grant
+    ) -> None:
         """Take an invocation once the token is verified again. Reading waits for that, which keeps the order."""
         inbox = self._open_inbox()
-        arrival = inbox.arrival_of_last(self.now())
         inbox.pause()
         try:
             await grant.renew()
         except GRPCError as error:
             reason = f"the invocation was not run: {error.status.name}: {error.message}"
-            self._take(message, objection=refusal(reason))
+            self._take(message, size, refusal(reason))
         except anyio.get_cancelled_exc_class():  # a drain has stopped the reading, and waits for a response
-            self._take(message, objection=self._shutting_down())
+            self._take(message, size, self._shutting_down())
             raise
         else:
             self._call_variables = capture()
-            self._take(message, arrival=arrival)
+            self._take(message, size, None, arrival)
         finally:
             inbox.resume()
 
@@ -417,11 +468,11 @@ class Session:
     def _take(
         self,
         wire: WireMessage | MessageProto,
-        *,
+        size: int,
         objection: Failure | InvocationFailure | None = None,
         arrival: float | None = None,
     ) -> None:
-        """Pass a message on, or reject it. ``objection`` is a reason to reject an invocation that is already known."""
+        """Pass a message of ``size`` bytes on, or reject it. ``objection`` is a known reason for a rejection."""
         if wire.withdrawn:
             self._withdraw(wire.message_id)
             return
@@ -442,7 +493,7 @@ class Session:
             if wire.timeout_ms <= 0:
                 self.is_link = False
             if objection is None:
-                objection = self._peer.admit(received, message.content, wire.client)
+                objection = self._peer.admit(received, message.content, wire.client, size)
             if objection is None and self._finishing:
                 objection = self._shutting_down()
             if objection is not None:
@@ -455,6 +506,7 @@ class Session:
             self._peer.is_node(message.source)  # raises for a forged ID, which ends the stream
             if introduces and message.message_id == HANDSHAKE_ID and isinstance(message.content, InfoRequest):
                 self.is_link = True
+                self._link_source = message.source
         if wire.timeout_ms > 0:
             if arrival is None:
                 arrival = self.now() if self._inbox is None else self._inbox.arrival_of_last(self.now())
@@ -532,6 +584,9 @@ class Session:
         backlog = self._backlog
         while True:
             while backlog.responses:
+                if self._has_had_batch and (results := batch_of_results(backlog.responses)) is not None:
+                    await self._send_results(*results)
+                    continue
                 answer = backlog.responses[0][0]
                 try:
                     await self._stream.send_message(self._writer(answer))
@@ -544,12 +599,18 @@ class Session:
                 return
             await self._work.wait()
 
+    async def _send_results(self, batch: WireMessage, count: int) -> None:
+        await self._stream.send_message(batch)
+        for _ in range(count):
+            self._backlog.pop()
+        self._done(count)
+
     def _unencodable(self, answer: WireMessage, error: Exception) -> WireMessage:
         failure = InvocationFailure(f"the response cannot be encoded: {type(error).__name__}", PLATFORM)
         return WireMessage(answer.message_id, failure, self._node_id, None, answer.attempts)
 
-    def _done(self) -> None:
-        self._unanswered -= 1
+    def _done(self, count: int = 1) -> None:
+        self._unanswered -= count
         if self._unanswered < self._limit:
             self._room.set()
         if self._finishing:

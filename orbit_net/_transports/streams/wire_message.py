@@ -6,7 +6,7 @@ from copy import copy, deepcopy
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._rpc.codec.codec import decode_steps
-from orbit_net._transports.streams.fast_codec import read_short, written_short
+from orbit_net._transports.streams.fast_codec import read_batch, read_short, written_batch, written_short
 from orbit_net.codec import Codec
 from orbit_net.model import Failure, Invocation, Message, MessageConverter
 from orbit_net.proto.orbit.shared import MessageProto
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 _CODEC: Final = Codec()
 _NOTHING: Final = Failure("withdrawn")
+_NO_REQUEST: Final = -1
+"""The ID of a batch, which a link gives to no request."""
 
 
 class WireMessage:
@@ -31,7 +33,18 @@ class WireMessage:
     It encodes and decodes itself once :func:`writer_for` has made it a stream's message type.
     """
 
-    __slots__ = ("attempts", "client", "content", "lease", "message_id", "source", "target", "timeout_ms", "withdrawn")
+    __slots__ = (
+        "attempts",
+        "batch",
+        "client",
+        "content",
+        "lease",
+        "message_id",
+        "source",
+        "target",
+        "timeout_ms",
+        "withdrawn",
+    )
 
     def __init__(
         self,
@@ -55,11 +68,19 @@ class WireMessage:
         self.lease = lease
         self.client = client
         self.withdrawn = withdrawn
+        self.batch = ""
 
     @classmethod
     def withdrawal(cls, message_id: int) -> Self:
         """Return the message that cancels a request. Its ``content`` is a placeholder and is not sent."""
         return cls(message_id, _NOTHING, None, None, withdrawn=True)
+
+    @classmethod
+    def of_batch(cls, text: str) -> Self:
+        """Return the message that has only the text of several invocations or results; see :mod:`.batches`."""
+        message = cls(_NO_REQUEST, _NOTHING, None, None)
+        message.batch = text
+        return message
 
     @classmethod
     def from_proto(cls, proto: MessageProto) -> Self:
@@ -85,6 +106,8 @@ class WireMessage:
         parts = read_short(data)
         if parts is not None:
             return cls(*parts)
+        if (text := read_batch(data)) is not None:
+            return cls.of_batch(text)
         proto: MessageProto = _CODEC.decode(data, MessageProto)
         return proto
 
@@ -93,12 +116,16 @@ class WireMessage:
         parts = read_short(data)
         if parts is not None:
             return cls(*parts)
+        if (text := read_batch(data)) is not None:
+            return cls.of_batch(text)
         return (yield from decode_steps(_CODEC, data, MessageProto))
 
     def SerializeToString(self) -> bytes:  # noqa: N802 - as above
         """Encode the message. Raises :class:`EncodeError` or :class:`ValueError` for text that protobuf cannot
         encode.
         """
+        if self.batch:
+            return written_batch(self.batch)
         data = written_short(
             self.message_id,
             self.content,
@@ -166,6 +193,11 @@ def writer_for(stream: ClientStream[Any, Any] | ServerStream[Any, Any]) -> Calla
     A stream whose messages an interceptor observes keeps the protobuf type.
     """
     return _itself if stream.retype(WireMessage) else WireMessage.to_proto
+
+
+def is_retyped(writer: Callable[[WireMessage], Any]) -> bool:
+    """Return whether the stream for which :func:`writer_for` has returned ``writer`` was switched."""
+    return writer is _itself
 
 
 def _itself(message: WireMessage) -> WireMessage:

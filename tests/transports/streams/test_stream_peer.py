@@ -65,7 +65,8 @@ def ask(speaker, source=None, client=""):
     """Have an invocation charged, and return it."""
     received = Received(None, 1, 0)
     received.source = source
-    assert speaker.admit(received, Invocation(AddressableReference("Ledger", NoKey()), "add", "[1]"), client) is None
+    invocation = Invocation(AddressableReference("Ledger", NoKey()), "add", "[1]")
+    assert speaker.admit(received, invocation, client, 64) is None
     return received
 
 

@@ -381,10 +381,12 @@ class DurableRunner:
     def _arguments(self, turn: Turn, context: TurnContext) -> tuple[MethodDefinition, Sequence[Any], Mapping[str, Any]]:
         """Return a turn's method and its arguments. Raises :class:`InvocationFailed`."""
         invocation = turn.invocation
-        # The method of a timer may be private.
-        given = (
-            (read_json(invocation.arguments), {}) if turn.background else self._activation.actor_type.bind(invocation)
-        )
+        given: tuple[Sequence[Any], Mapping[str, Any]]
+        if turn.background:  # the method of a timer may be private
+            given = read_json(invocation.arguments), {}
+        else:
+            actor_type = self._activation.actor_type
+            given = actor_type.bind(invocation.method, invocation.arguments, wrapped=invocation.wrapped)
         method = self.definition.method(invocation.method)
         try:
             return method, *context.arguments(method, given[0], given[1], context.header.tags)

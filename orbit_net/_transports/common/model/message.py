@@ -7,6 +7,7 @@ from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from orbit_net._base.public import set_module
+from orbit_net._transports.common.model.frozen import quick_constructor
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -146,7 +147,25 @@ class DurableInvocation(Invocation):
         return cls(one.reference, one.method, one.arguments, *routing, one.signature, one.wrapped, one.context, header)
 
 
+_set_header: Final = vars(DurableInvocation)["header"].__set__
+
+
+def new_durable_invocation(
+    reference: AddressableReference, method: str, arguments: str, header: str, context: tuple[tuple[str, str], ...]
+) -> Invocation:
+    """Return the invocation that a peer has sent with these fields. It is durable if it has a header."""
+    if not header:
+        made = new_invocation(Invocation, reference, method, arguments, None)
+    else:
+        made = new_invocation(DurableInvocation, reference, method, arguments, None)
+        _set_header(made, header)
+    if context:
+        _set_context(made, context)
+    return made
+
+
 @set_module("orbit_net.model")
+@quick_constructor
 @dataclass(frozen=True, slots=True)
 class InvocationValue:
     """The value that an actor method returned, as JSON."""

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Self, cast
 
 from orbit_net._base.known_hash import Hashed
 from orbit_net._base.public import set_module
 from orbit_net._base.validation import instance
 from orbit_net._transports.common.model.frozen import builder, list_builder
-from orbit_net._transports.common.model.key import Int32Key, Int64Key, NoKey, StringKey
+from orbit_net._transports.common.model.key import Int32Key, Int64Key, NoKey, StringKey, key_of
 from orbit_net.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from orbit_net._transports.common.model.key import Key
 
 
@@ -75,3 +78,15 @@ new_string_key: Final = builder(StringKey)
 new_reference: Final = builder(AddressableReference)
 new_string_keys: Final = list_builder(StringKey)
 new_references: Final = list_builder(AddressableReference)
+
+
+def reference_for(actor_type: str, key: Key | str | int | UUID | None) -> AddressableReference:
+    """Return the reference of the actor that a program names. Raises :class:`ConfigurationError`."""
+    if type(key) is str and len(key) <= _CACHED_KEY:
+        return _with_string_key(actor_type, key)
+    return AddressableReference(actor_type, key_of(key))
+
+
+_CACHED_KEY: Final = 64
+_with_string_key: Final = lru_cache(4_096)(AddressableReference.of)
+"""Hot path: a call builds its actor's reference on each side, and looks it up several times, which needs its hash."""

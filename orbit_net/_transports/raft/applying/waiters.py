@@ -16,8 +16,9 @@ from orbit_net._transports.raft.core.messages import not_leader
 from orbit_net.errors import OutcomeUnknown, ProposalDropped
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
+    from orbit_net._rpc.transport.timers import Timer
     from orbit_net._transports.raft.core.messages import Context, Entry, ReadState
     from orbit_net._transports.raft.forwarding.core import ForwardingCore
 
@@ -35,12 +36,26 @@ class PendingRequest:
     """A future for one task. ``done`` is true once it has a result or an error.
 
     ``context`` is the proposer's trace context. Without a leader, it is not sent after ``send_by``. ``shared`` is the
-    call that stands for it in a shared request.
+    call that stands for it in a shared request. With ``wake``, no task waits, and that function is called instead: from
+    inside a turn, and perhaps more than once.
     """
 
-    __slots__ = ("_error", "_event", "context", "done", "index", "resends", "result", "send_by", "shared", "term")
+    __slots__ = (
+        "_error",
+        "_event",
+        "_wake",
+        "context",
+        "done",
+        "index",
+        "resends",
+        "result",
+        "send_by",
+        "shared",
+        "term",
+        "timer",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, wake: Callable[[], None] | None = None) -> None:
         self.context: Context = ()
         self.done = False
         self.index = 0
@@ -49,32 +64,39 @@ class PendingRequest:
         self.send_by = self.resends = inf
         self.shared: Any = None
         self._error: BaseException | None = None
-        self._event = current_backend().new_wakeup()
+        self.timer: Timer | None = None
+        if wake is None:
+            self._event = current_backend().new_wakeup()
+            wake = self._event.set
+        self._wake = wake
 
     def succeed(self, result: Any) -> None:
         """Set the result."""
         self.result = result
         self.done = True
-        self._event.set()
+        self._wake()
 
     def fail(self, error: BaseException) -> None:
         """Set an error."""
         self._error = error
         self.done = True
-        self._event.set()
+        self._wake()
 
     def expire(self) -> None:
         """Wake the task without a result, because its deadline has passed."""
-        self._event.set()
+        self._wake()
 
     async def wait(self) -> Any:
         """Wait, then return the result or raise the error."""
         await self.settle()
         return self.take()
 
-    async def settle(self) -> None:
+    def settle(self) -> Awaitable[object]:
         """Wait for a result, an error or the deadline."""
-        await self._event.wait()
+        return self._event.wait()
+
+    def note_end(self) -> None:
+        """Record that its caller waits no longer."""
 
     def take(self) -> Any:
         """Return the result or raise the error. The error is released, to avoid a reference cycle with its

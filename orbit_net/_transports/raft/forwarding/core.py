@@ -61,6 +61,7 @@ if TYPE_CHECKING:
 
 _MAX_QUEUED: Final = 4_096
 """Maximum calls that wait to be sent, as in the driver's queue. Further ones are rejected."""
+_TOO_MANY: Final = f"too many pending Raft requests ({_MAX_QUEUED}); try again later"
 _MAX_RESULTS: Final = 10_000
 """Maximum results that are kept for a late response: about a second of equal commands at the highest rate."""
 _MAX_BACKOFF: Final = 8
@@ -131,23 +132,18 @@ class ForwardingCore:
         elif self._queued_bytes + size > limits.max_uncommitted:
             text = f"too much uncommitted data waits for the Raft leader ({self._queued_bytes} bytes); try again later"
             call.fail(ProposalDropped(text))
-        elif self._admit(call):
-            self._queue(call, command)
+        elif len(self._queued) + len(self._queued_reads) >= _MAX_QUEUED:
+            call.fail(ProposalDropped(_TOO_MANY))
+        else:
+            self._queued[call] = command
+            self._queued_bytes += size
 
     def read(self, call: PendingRequest) -> None:
         """Queue a read, or fail ``call`` with :class:`ProposalDropped` if the queue is full."""
-        if self._admit(call):
+        if len(self._queued) + len(self._queued_reads) >= _MAX_QUEUED:
+            call.fail(ProposalDropped(_TOO_MANY))
+        else:
             self._queued_reads[call] = 0
-
-    def _admit(self, call: PendingRequest) -> bool:
-        if len(self._queued) + len(self._queued_reads) < _MAX_QUEUED:
-            return True
-        call.fail(ProposalDropped(f"too many pending Raft requests ({_MAX_QUEUED}); try again later"))
-        return False
-
-    def _queue(self, call: PendingRequest, command: bytes) -> None:
-        self._queued[call] = command
-        self._queued_bytes += len(command)
 
     def _queue_again(self, calls: list[tuple[PendingRequest, bytes]]) -> None:
         """Put commands that were sent in vain before the queued ones, which were all proposed later."""
@@ -257,16 +253,14 @@ class ForwardingCore:
 
     def _batch_commands(self) -> _Batch:
         """Take as many queued commands as an AppendEntries request may carry."""
-        limits, size = self._raft.config, 0
-        queued: list[tuple[PendingRequest, bytes]] = []
-        for each in islice(self._queued.items(), limits.max_entries):
-            if queued and size + len(each[1]) + ENVELOPE * (len(queued) + 1) > limits.max_bytes:
-                break
-            queued.append(each)
-            size += len(each[1])
-        self._queued_bytes -= size
-        for call, _ in queued:
-            del self._queued[call]
+        limits = self._raft.config
+        count = len(self._queued)
+        if count <= limits.max_entries and self._queued_bytes + ENVELOPE * count <= limits.max_bytes:  # hot path
+            queued = list(self._queued.items())
+            self._queued = {}
+            self._queued_bytes = 0
+        else:
+            queued = self._take_first()
         request = self._new_request()
         requests = joined(queued, shares_keys=self._shares_keys)
         request.commands = [(command, call.context) for call, command in requests]
@@ -275,6 +269,20 @@ class ForwardingCore:
         after = log.last_index if log.last_term == request.term else 0
         identities = frozenset([identity_of(command) for command, _ in request.commands])
         return _Batch(request, calls, after=after, identities=identities)
+
+    def _take_first(self) -> list[tuple[PendingRequest, bytes]]:
+        limits = self._raft.config
+        size = 0
+        queued: list[tuple[PendingRequest, bytes]] = []
+        for call, command in islice(self._queued.items(), limits.max_entries):
+            if queued and size + len(command) + ENVELOPE * (len(queued) + 1) > limits.max_bytes:
+                break
+            queued.append((call, command))
+            size += len(command)
+        self._queued_bytes -= size
+        for call, _ in queued:
+            del self._queued[call]
+        return queued
 
     def _due(self, now: float, *batches: _Batch | None) -> list[ForwardRequest]:
         requests = []

@@ -23,6 +23,7 @@ forwarded requests.
 from __future__ import annotations
 
 import os
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from anyio.lowlevel import checkpoint
@@ -35,10 +36,9 @@ from orbit_net._transports.raft.running.node_stats import ReportedWaiter
 from orbit_net.errors import NotLeader
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from orbit_net._transports.common.feature_settings import RaftConfig
-    from orbit_net._transports.common.replication import Outcome
     from orbit_net._transports.raft.forwarding.intake import ForwardIntake
     from orbit_net._transports.raft.forwarding.messages import ForwardRequest, ForwardResponse
     from orbit_net._transports.raft.forwarding.reachability import LeaderReachability
@@ -77,22 +77,33 @@ class Forwarder:
 
     async def propose(self, command: bytes, timeout: float) -> Applied:
         """Return once ``command`` is applied on this node."""
-        call = self._queue(command)
-        result = await self._wait(call, timeout, is_read=False)
+        call = self.start(command, self._driver.timers.now() + timeout)
+        result = await self.wait(call)
         return _new_applied(call.index, result)
 
-    def submit(self, part: bytes, timeout: float, send_by: float, resends: float) -> Awaitable[Outcome]:
-        """Queue a part, and await its outcome. It fails at ``send_by`` without a leader, or after ``resends`` terms."""
-        call = self._queue(part)
+    def start(
+        self,
+        command: bytes,
+        deadline: float,
+        send_by: float = inf,
+        resends: float = inf,
+        wake: Callable[[], None] | None = None,
+    ) -> PendingRequest:
+        """Queue a command or a part. It fails at ``send_by`` without a leader, or after ``resends`` further terms.
+
+        One of :meth:`wait`, :meth:`end` and :meth:`release` must follow. With ``wake``, it cannot be the first.
+        """
+        driver = self._driver
+        if driver.stopped:
+            driver.check_running()
+        if observed.raft is None:
+            call = PendingRequest(wake)
+        else:
+            call = ReportedWaiter(driver.core.id, driver.timers.now, wake)
         call.send_by = send_by
         call.resends = resends
-        return self._wait(call, timeout, is_read=False)
-
-    def _queue(self, command: bytes) -> PendingRequest:
-        driver = self._driver
-        driver.check_running()
-        call = PendingRequest() if observed.raft is None else ReportedWaiter(driver.core.id, driver.timers.now)
         self._core.propose(call, command)
+        self._send_soon(call, deadline)
         return call
 
     async def read_index(self, timeout: float) -> int:
@@ -100,7 +111,8 @@ class Forwarder:
         driver, call = self._driver, PendingRequest()
         deadline = driver.timers.now() + timeout
         self._core.read(call)
-        index: int = await self._wait(call, timeout, is_read=True)
+        self._send_soon(call, deadline)
+        index: int = await self.wait(call, is_read=True)
         # A follower may have begun to restore a snapshot since. That takes one step in each iteration of the loop.
         while driver.is_restoring and not driver.stopped:
             if driver.timers.now() >= deadline:
@@ -109,24 +121,41 @@ class Forwarder:
         driver.check_running()
         return index
 
-    async def _wait(self, call: PendingRequest, timeout: float, *, is_read: bool) -> Any:
+    def _send_soon(self, call: PendingRequest, deadline: float) -> None:
         if not self._is_flush_due:
             self._is_flush_due = self._driver.in_next_turn(self._flush)
-        timers = self._driver.timers
-        timer = timers.add(timers.now() + timeout, call)
+        call.timer = self._driver.timers.add(deadline, call)
+
+    async def wait(self, call: PendingRequest, *, is_read: bool = False) -> Any:
+        """Wait for a call, and :meth:`end` it."""
         try:
             await call.settle()
-            if not call.done:
-                raise self._core.timeout_error(call, is_read=is_read)
+        except BaseException:
+            self.release(call)
+            raise
+        return self.end(call, is_read=is_read)
+
+    def end(self, call: PendingRequest, *, is_read: bool = False) -> Any:
+        """Release a call that has been woken, and return its result or raise its error."""
+        timeout = None if call.done else self._core.timeout_error(call, is_read=is_read)
+        self.release(call)
+        if timeout is not None:
+            call.fail(timeout)
+            del timeout  # its traceback will refer to this frame
+        try:
             return call.take()
         except NotLeader as error:
             if error.leader is None:
                 error.args = (f"{error}; {self._election_remedy()}",)
             raise
-        finally:
-            timers.cancel(timer)
-            if not call.done:
-                self._core.forget(call)
+
+    def release(self, call: PendingRequest) -> None:
+        """Stop tracking a call. A command that is still queued is never sent."""
+        if call.timer is not None:
+            self._driver.timers.cancel(call.timer)
+        if not call.done:
+            self._core.forget(call)
+        call.note_end()
 
     def _flush(self) -> None:
         """Send the new calls from inside a turn, so that a leader appends its own commands in that turn."""

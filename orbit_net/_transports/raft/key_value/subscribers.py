@@ -44,6 +44,8 @@ class Subscribers:
 
     def publish(self, keys: Iterable[str]) -> None:
         """Pass each key to its subscribers."""
+        if not (self._by_key or self._by_prefix):
+            return
         by_prefix: defaultdict[str, dict[str, None]] = defaultdict(dict)
         for key in keys:
             for subscriber in self._by_key.get(key, ()):

@@ -41,8 +41,8 @@ class ReportedWaiter(PendingRequest):
 
     __slots__ = ("_node", "_now", "_number", "began")
 
-    def __init__(self, node: str, now: Callable[[], float]) -> None:
-        super().__init__()
+    def __init__(self, node: str, now: Callable[[], float], wake: Callable[[], None] | None = None) -> None:
+        super().__init__(wake)
         self._node = node
         self._now = now
         self._number = next(proposal_numbers)
@@ -52,19 +52,17 @@ class ReportedWaiter(PendingRequest):
             observed.raft.tell(ProposalStarted(self._number, node, fields))
             self.context = context_of(fields)
 
-    async def settle(self) -> None:
-        """Wait, and emit the outcome. It is unknown if the proposal timed out or was cancelled."""
-        try:
-            await self._event.wait()
-        finally:
-            outcome = OutcomeUnknown.__name__
-            if self.done:
-                outcome = "applied" if self._error is None else type(self._error).__name__
-            audience, seconds = observed.raft, self._now() - self.began
-            if audience is not None and audience.only_counts:
-                audience.count(ProposalEnded, (self._node, outcome), seconds)
-            elif audience is not None:
-                audience.tell(ProposalEnded(self._number, self._node, seconds, outcome))
+    def note_end(self) -> None:
+        """Emit the outcome. It is unknown if the proposal timed out or was cancelled."""
+        outcome = OutcomeUnknown.__name__
+        if self.done:
+            outcome = "applied" if self._error is None else type(self._error).__name__
+        audience = observed.raft
+        seconds = self._now() - self.began
+        if audience is not None and audience.only_counts:
+            audience.count(ProposalEnded, (self._node, outcome), seconds)
+        elif audience is not None:
+            audience.tell(ProposalEnded(self._number, self._node, seconds, outcome))
 
 
 class NodeReport:
