@@ -166,23 +166,23 @@ class TransactionNode(Openable):
             security=security,
         )
         """The gRPC service that other nodes call. It also lists and resolves the transactions that are in doubt."""
-        # The public constructors above take no private collaborator, so their components get those here.
         wiring = wiring_of(self.service)
         messenger = messenger_of(self.sender)
         assert messenger is not None
         if fixed is not None:
-            messenger.voters = fixed.voters
+            messenger.consult_voters(fixed.voters)
         self._branch_recovery = wiring.recovery
         if shared_log is not None:
-            host.is_on_replica = True
+            host.refuse_states()
             messenger.deliver_in_process(wiring.broadcast_in_process)
         self._placement = PlacementCheck(node_id, self._resolver, Inventory(self.participants))
         self._agreement: Agreement | None = None
         lost = lost_ids(replaces)
         if isinstance(resolver, StaticNodeResolver) and (shared_log or local_directory(votes)):
             peers = ListedPeers(node_id, resolver, is_fixed=fixed is not None)
-            claims = ClaimService(peers, shared_log or partial(_directory_of, votes), security, actors)
-            wiring.further_handlers = claims.__mapping__()
+            storage = shared_log or partial(_directory_of, votes)
+            claims = ClaimService(peers, storage, security, actors, own_objection=self._placement.settled_refusal)
+            wiring.add_handlers(claims.__mapping__())
             self._agreement = Agreement(peers, host, messenger, self._placement, claims, pause, lost)
         elif lost:
             raise ConfigurationError("replaces needs a node with a folder and a StaticNodeResolver: omit it")
@@ -218,9 +218,11 @@ class TransactionNode(Openable):
             return
         from orbit_net._transports.transactions.serving.databases import Databases  # noqa: PLC0415 - rarely used
 
-        if recovery.databases is None:
-            recovery.databases = Databases(self.participants)
-        recovery.databases.register(actor_type, behaviour)
+        databases = recovery.databases
+        if databases is None:
+            databases = Databases(self.participants)
+            recovery.use_databases(databases)
+        databases.register(actor_type, behaviour)
         if self._has_started and self.participants.serving:
             self._start_scanning()
 

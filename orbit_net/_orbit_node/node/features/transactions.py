@@ -60,7 +60,7 @@ class TransactionFeature(Feature):
             security=security,
         )
         self.open_transactions = OpenTransactions(self.node)
-        wiring_of(self.node.service).hosts = self._hosts  # a cycle: the homes guard the node that asks for them
+        wiring_of(self.node.service).find_hosts_with(self._hosts)
         self.homes.guard(self.node)
         if security is not None:
             self.node.service.gate.restrict(members.is_member)

@@ -115,9 +115,8 @@ class Agreement:
         self._asking_expected = anyio.Lock()
         self._wake_up = anyio.Event()
         self._progress = Signal()
-        # A cycle: the agreement makes the claims that its service stores.
+        # A cycle: the agreement reads the claims that its service stores, and hears from it when a peer starts.
         service.on_peer_start = self._on_peer_start
-        service.own_objection = placement.settled_refusal
 
     # --- the plan --------------------------------------------------------------------------------
 

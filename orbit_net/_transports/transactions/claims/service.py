@@ -35,10 +35,10 @@ class ClaimService(ClaimServiceBase):
     stores no such claim.
 
     ``actors`` are the node's replicated actors. ``members`` returns the members of its Raft group, if it has no actors.
+    ``own_objection`` returns why the node's own states contradict its list, which no new host may then rely on.
 
     Attributes:
         on_peer_start: Called with a peer that is about to listen.
-        own_objection: Returns why the node's own states contradict its list, which no new host may then rely on.
     """
 
     def __init__(
@@ -48,12 +48,13 @@ class ClaimService(ClaimServiceBase):
         security: ClusterSecurity | None,
         actors: ReplicatedActors | None = None,
         members: Callable[[], Collection[str]] = tuple,
+        own_objection: Callable[[], Awaitable[str | None]] | None = None,
     ) -> None:
         self._members = members if actors is None else actors.group.members
         self._replicated_types = () if actors is None else actors.types
         self._moving_types = frozenset() if actors is None else actors.moving
         self.on_peer_start: Callable[[NodeId], None] = lambda peer: None
-        self.own_objection: Callable[[], Awaitable[str | None]] | None = None
+        self._own_objection = own_objection
         self._peers = peers
         self._storage = storage
         self._gate = None if security is None else MemberGate(peers.own, lambda node: True, security)
@@ -73,8 +74,8 @@ class ClaimService(ClaimServiceBase):
             if peer not in self._peers.addresses:
                 claim = replace(claim, is_binding=False)
             objection = None
-            if self.own_objection is not None and claim.stored_types - claim.recorded_types:
-                objection = await self.own_objection()
+            if self._own_objection is not None and claim.stored_types - claim.recorded_types:
+                objection = await self._own_objection()
             objection = objection or await self.record.check(claim)
         except DecodeError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, str(error)) from error

@@ -103,8 +103,6 @@ class CoordinatorEngine(Openable):
     The node's other parts call it directly. On a member of a Raft group, ``actors`` are those of the group.
     """
 
-    _core_class: Callable[[NodeId, TransactionConfig, Callable[[Transaction], None]], DispatchedCore] = DispatchedCore
-
     def __init__(
         self,
         node_id: NodeId,
@@ -123,7 +121,7 @@ class CoordinatorEngine(Openable):
         if isinstance(log, DiskLog):
             log.belong_to(node_id)
         self.config = config or TransactionConfig()
-        self._core = self._core_class(node_id, self.config, self._record)
+        self._core = self._new_core()
         self._sender = sender
         self.driver: CoreDriver[DecisionRecord] = CoreDriver(
             "a coordinator",
@@ -154,6 +152,13 @@ class CoordinatorEngine(Openable):
         """Of a coordinator that may open in an outage of its log: waits until a transaction can begin."""
         self.before_begin = before_begin
         """Waits until a transaction may begin. Always a checkpoint."""
+
+    def _new_core(self) -> DispatchedCore:
+        return DispatchedCore(self.node_id, self.config, self._record)
+
+    def hold_with(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Have each transaction await ``wait``, which must be a checkpoint, before it begins."""
+        self.before_begin = wait
 
     # --- lifecycle -------------------------------------------------------------------------------
 

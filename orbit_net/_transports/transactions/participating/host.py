@@ -227,8 +227,11 @@ class ParticipantHost(Openable):
         self.types: Collection[str] = self._behaviours
         """The registered actor types."""
         self.admission: Admission | None = None
-        self.is_on_replica = False
-        """Whether several processes share the node's ID, so that none may keep states."""
+        self._is_on_replica = False
+
+    def refuse_states(self) -> None:
+        """Reject every registration: several processes share the node's ID, so none may keep states."""
+        self._is_on_replica = True
 
     def admit_with(self, admission: Admission) -> None:
         """Have ``admission`` decide on each vote and read."""
@@ -238,7 +241,7 @@ class ParticipantHost(Openable):
     def register(self, actor_type: str, behaviour: Behaviour) -> None:
         """Add the transaction logic of an actor type."""
         instance("actor_type", actor_type, str, optional=False)
-        if self.is_on_replica:
+        if self._is_on_replica:
             raise ConfigurationError(
                 f"a node with shared_log cannot host {actor_type!r}: each process would have its own states. Register "
                 "it on a node with a directory, or use a PostgresParticipant"

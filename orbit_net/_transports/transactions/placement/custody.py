@@ -38,8 +38,7 @@ class Custody:
         self._host = host_of(node.participants)
         self._core = self._host.core
         self._host.admit_with(admission)
-        # A cycle: the node is built with the directory that owns this custody.
-        engine_of(node.coordinator).before_begin = pause.wait_resumed
+        engine_of(node.coordinator).hold_with(pause.wait_resumed)
 
     @property
     def log_id(self) -> int | None:

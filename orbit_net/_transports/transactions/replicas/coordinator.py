@@ -71,7 +71,6 @@ class CoordinatorReplica(CoordinatorEngine):
     """A coordinator whose decisions are in a log that it shares with the other processes of its node ID."""
 
     _core: ReplicaCore
-    _core_class = ReplicaCore
 
     def __init__(
         self,
@@ -84,10 +83,9 @@ class CoordinatorReplica(CoordinatorEngine):
         may_open_in_outage: bool = False,
     ) -> None:
         """With ``may_open_in_outage``, :meth:`open` succeeds while the log is unreachable, and transactions wait."""
+        self._work = LoneSignal()  # first, because the core takes it
         super().__init__(node_id, sender, log=MemoryLog(), config=config, random=random)  # the rounds store decisions
         self._shared_log = shared_log
-        self._work = LoneSignal()
-        self._core.on_work = self._work.set
         self._queries: dict[_Query, None] = {}
         self._unsure: set[TransactionId] = set()
         """The RECORDING transactions that were in a round whose outcome is unknown."""
@@ -105,6 +103,9 @@ class CoordinatorReplica(CoordinatorEngine):
         if may_open_in_outage:
             self.before_begin = self._require_first_slot
             self.wait_for_log = self._wait_for_first_slot
+
+    def _new_core(self) -> ReplicaCore:
+        return ReplicaCore(self.node_id, self.config, self._record, self._work.set)
 
     # --- lifecycle -------------------------------------------------------------------------------
 

@@ -40,18 +40,25 @@ _OPEN: Final = (Phase.ACTIVE, Phase.QUEUED, Phase.PREPARING, Phase.RECORDING)
 class ReplicaCore(DispatchedCore):
     """The core of a replica. Its effects have no records: those are in ``recording`` and ``ends``.
 
+    It calls ``on_work`` when a round is needed.
+
     Attributes:
         has_peers: Whether other replicas are running.
         heard_at: The start of the last round that has succeeded.
-        on_work: Called when a round is needed.
     """
 
-    def __init__(self, node: NodeId, config: TransactionConfig, record: Callable[[Transaction], None]) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        config: TransactionConfig,
+        record: Callable[[Transaction], None],
+        on_work: Callable[[], None],
+    ) -> None:
         super().__init__(node, config, record)
         self.slot = Slot(0, 0)
         self.has_peers = False
         self.heard_at = inf
-        self.on_work: Callable[[], None] = lambda: None
+        self._on_work = on_work
         self.recording: dict[TransactionId, Transaction] = {}
         self.ends: dict[TransactionId, Finished | Failed] = {}
         self._unasked: dict[TransactionId, list[AddressableReference]] = {}
@@ -145,7 +152,7 @@ class ReplicaCore(DispatchedCore):
     def _end(self, record: Finished | Failed) -> None:
         self.ends[record.transaction_id] = record  # it can wait for the next round
         if isinstance(record, Failed):
-            self.on_work()
+            self._on_work()
 
     # --- the commits of other replicas -----------------------------------------------------------
 

@@ -370,6 +370,10 @@ class Messenger(Openable):
             raise delivery.error
         return delivery.reply
 
+    def consult_voters(self, voters: Sequence[NodeId]) -> None:
+        """Have the queries about a transaction that a Raft group decides also go to ``voters``, in this order."""
+        self.voters = voters
+
     def deliver_in_process(self, service: OwnService) -> None:
         """Have the broadcasts to this node bypass its address, where a replica that is frozen might get them."""
         self._own_service = service

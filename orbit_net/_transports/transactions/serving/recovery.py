@@ -133,7 +133,7 @@ class Origin:
 class Recovery:
     """Runs the methods of a service's participants, and brings each branch to its outcome.
 
-    The built-in participants recover by themselves, and get no branch. A node that has a database sets ``databases``.
+    The built-in participants recover by themselves, and get no branch. Only a node with a database has ``databases``.
     """
 
     def __init__(self, service: TransactionService, sender: TransactionMessageSender | None) -> None:
@@ -156,6 +156,10 @@ class Recovery:
     def hosted(self) -> Participants:
         """All participants of the service."""
         return self._service.participants if self.databases is None else self.databases
+
+    def use_databases(self, databases: Databases) -> None:
+        """Find the participants in ``databases`` from now on, which include the built-in ones."""
+        self.databases = databases
 
     # --- requests --------------------------------------------------------------------------------
 

@@ -30,3 +30,11 @@ class ServiceWiring:
     broadcast_in_process: OwnService
     hosts: Callable[[], Iterable[NodeId]] | None = None
     further_handlers: dict[str, Handler] = field(default_factory=dict)
+
+    def find_hosts_with(self, hosts: Callable[[], Iterable[NodeId]]) -> None:
+        """Take the nodes that may have participants from ``hosts``, instead of the sender's resolver."""
+        self.hosts = hosts
+
+    def add_handlers(self, handlers: dict[str, Handler]) -> None:
+        """Serve the handlers of another service with this one."""
+        self.further_handlers.update(handlers)

@@ -11,7 +11,7 @@ from support.by_hand import APP, CHECKING
 
 @pytest.mark.parametrize(("last_round", "is_paused"), [(0, True), (31, False)])
 def test_timeout_is_retryable_only_after_a_pause(last_round, is_paused):
-    core, identity = ReplicaCore(APP, TransactionConfig(), [].append), TransactionId.new(APP)
+    core, identity = ReplicaCore(APP, TransactionConfig(), [].append, lambda: None), TransactionId.new(APP)
     core.dispatcher = Mock(route=Mock(partial_result=lambda _: Mock(deliveries={})), describe=lambda *_: "the bank")
     core.begin(identity, 0, timeout=30)
     core.add_operation(identity, TransactionOperation("1", CHECKING, "add", 1))
