@@ -138,7 +138,7 @@ def recover(
     if snapshot.index:
         data = snapshot.data
     elif has_entries and not isinstance(machine, NoStateMachine):
-        log.initial_state = read_initial_state(snapshot.data, where=storage)
+        log.offer_initial_state(read_initial_state(snapshot.data, where=storage))
         data = log.initial_state
     if data is not None and not is_incremental(machine):
         data = [b"".join(data)]  # what is needed in one piece is read here, off the event loop
@@ -353,8 +353,8 @@ class RaftNode:
             )
         self.recognition.begin(self.driver, router.reaches)
         if self._has_only_calls:
-            core.cluster_id.may_generate = False
-            core.log.initial_state = None
+            core.cluster_id.forbid_generating()
+            core.log.withhold_initial_state()
             self.driver.keep_whole_log()
         listed = self._first.voters
         if self._checks_members and listed and listed != core.log.membership.voters:
@@ -397,7 +397,7 @@ class RaftNode:
             # With the hard state: this write may be the first, and the log must still be known as new afterwards.
             await self._in_storage(partial(persist, storage, core.hard_state, initial, ()))
             read = partial(read_initial_state, storage.snapshot.data, where=storage)
-            core.log.initial_state = await self._in_storage(read)
+            core.log.offer_initial_state(await self._in_storage(read))
         # A leader may need an empty node for its first commit, and must send it the initial state before that.
         if record is not None and not record.after and core.log.last_index:
             core.log.commit_to(1)

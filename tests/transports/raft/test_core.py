@@ -1600,3 +1600,12 @@ def test_commit_index_is_sent_only_to_the_follower_that_waits():
 def test_empty_follower_gets_the_last_snapshot_in_place_of_the_first_entry():
     snapshot = Snapshot(index=3, term=1)
     assert RaftLog(snapshot).first_snapshot() is snapshot
+
+
+def test_initial_state_replaces_the_first_entry_until_it_is_withheld():
+    entries = RaftLog(Snapshot(), [Entry(1, 1, b"")])
+    entries.commit_to(1)
+    entries.offer_initial_state([b"state"])
+    assert entries.first_snapshot() == Snapshot(1, 1, entries.membership, [b"state"])
+    entries.withhold_initial_state()
+    assert entries.first_snapshot() is None

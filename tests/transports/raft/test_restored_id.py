@@ -102,5 +102,5 @@ def test_id_of_a_founded_group_is_no_stage_of_a_restore():
 
 def test_leader_whose_transport_carries_no_memberships_draws_no_id():
     net = restored()
-    net["a"].cluster_id.may_generate = False
+    net["a"].cluster_id.forbid_generating()
     assert net.elect("a").cluster_id.number == RESTORED

@@ -36,15 +36,18 @@ class ClusterId:
     node that does not already have it.
     """
 
-    __slots__ = ("_confirmed", "_log", "_random", "claim", "may_generate")
+    __slots__ = ("_confirmed", "_log", "_may_generate", "_random", "claim")
 
     def __init__(self, log: RaftLog, random: Random) -> None:
         self._log = log
         self._random = random
         self._confirmed = 0
         self.claim = 0
-        self.may_generate = True
-        """False if the transport may be unable to carry the membership entry that stores a new ID."""
+        self._may_generate = True
+
+    def forbid_generating(self) -> None:
+        """Begin no term with a new ID: the transport may be unable to carry the membership entry that stores it."""
+        self._may_generate = False
 
     @property
     def number(self) -> int:
@@ -63,7 +66,7 @@ class ClusterId:
     def first_of_term(self) -> Membership | None:
         """Return the membership for a new leader's first entry, if that must carry the cluster ID."""
         log, number = self._log, self.number
-        if not self.may_generate:
+        if not self._may_generate:
             return None
         # The log may have a drawn ID only from a snapshot, and the other voters not at all.
         if not (log.last_index and number) or self.is_drawn:

@@ -154,6 +154,14 @@ class RaftLog:
             return None
         return Snapshot(1, self.entry(1).term, self.membership_at(1), self.initial_state)
 
+    def offer_initial_state(self, state: Iterable[bytes] | None) -> None:
+        """Keep the state before the first entry, if there is one, for the followers that have no log."""
+        self.initial_state = state
+
+    def withhold_initial_state(self) -> None:
+        """Send no follower the state before the first entry."""
+        self.initial_state = None
+
     def up_to_date(self, index: int, term: int) -> bool:
         """Return whether a candidate's log, given by its last entry, is at least as up to date as this (§5.4.1)."""
         return (term, index) >= (self.last_term, self.last_index)
