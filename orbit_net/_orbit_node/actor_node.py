@@ -68,7 +68,10 @@ class ActorParts:
     """Makes channels to peers, with the credentials that the node has loaded."""
     registry: Registry | None = None
     checks_schemas: bool = True
-    """False if the store works only once the node is listening, so that its owner makes the check."""
+
+    def skip_schema_check(self) -> None:
+        """Leave the check of the schemas to the owner, whose store works only once the node is listening."""
+        self.checks_schemas = False
 
     def durable(self) -> Registry:
         """Return the part for subclasses of ``Actor``, which is created when the first one is used."""

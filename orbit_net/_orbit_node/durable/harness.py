@@ -65,8 +65,9 @@ class ActorCluster(Openable):
         directory = StaticNodeResolver([info], local=info.id)
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
         host = node._parts.durable()  # noqa: SLF001 - internal to this package
-        host.clock, host.reminders.interval = lambda: self._epoch + anyio.current_time(), _NEVER
-        host.sweep_interval = _SWEEP_INTERVAL
+        host.use_clock(lambda: self._epoch + anyio.current_time())
+        host.reminders.poll_every(_NEVER)
+        host.sweep_every(_SWEEP_INTERVAL)
         for actor_class in classes:
             node.register(actor_class, factory=self._factories.get(actor_class))
         return node

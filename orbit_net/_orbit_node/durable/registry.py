@@ -40,14 +40,22 @@ class Registry(Host):
         self.reminders = ReminderPoller(self)
         self.expect_reminder = self.reminders.expect
         self.note_scheduling = self.reminders.scheduled
-        self.sweep_interval = CHECK_INTERVAL
+        self._sweep_interval = CHECK_INTERVAL
         self._polling = False
+
+    def use_clock(self, clock: Callable[[], float]) -> None:
+        """Read the seconds since the epoch from ``clock``, instead of the wall clock."""
+        self.clock = clock
+
+    def sweep_every(self, seconds: float) -> None:
+        """Set the time between the checks for a sweep. Call it before :meth:`start`."""
+        self._sweep_interval = seconds
 
     def start(self) -> None:
         """Start delivering reminders and sweeping the store, if the node runs and has durable types."""
         if self.durable_types and self._tasks.running and not self._polling:
             self.start_soon(self.reminders.run, self.store)
-            self.start_soon(keep_sweeping, self.store, self.now, self.sweep_interval)
+            self.start_soon(keep_sweeping, self.store, self.now, self._sweep_interval)
             self._polling = True
 
     def register(

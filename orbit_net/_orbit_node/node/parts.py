@@ -90,7 +90,7 @@ def new_parts(
     )
     unhosted = UnhostedTypes(config, directory, members, store)
     actor_parts = actors._parts  # noqa: SLF001 - not public
-    actor_parts.checks_schemas = False  # a cycle: the store may need the server, which serves the actors
+    actor_parts.skip_schema_check()  # the store may need the server, which serves the actors
     if config.directory.kind == "raft":  # a cycle: the actors, which load these credentials, need the directory
         members.directory_tls = actor_parts.channels.loaded
     return NodeParts(

@@ -96,6 +96,10 @@ class ReminderPoller:
         self._mark_read = -inf
         self._is_correcting = False
 
+    def poll_every(self, seconds: float) -> None:
+        """Set the time between two polls."""
+        self.interval = seconds
+
     def scheduled(self, since: int) -> None:
         """Record that a reminder was saved whose next time was computed at ``since``."""
         if since > max(self._scheduled, self._mark + CLOCK_STEP):

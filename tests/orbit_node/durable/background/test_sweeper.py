@@ -67,7 +67,7 @@ class Order(Actor[Basket]):
 async def sweeping(store, actor=Order):
     """Yield a cluster that checks hourly, as a node does."""
     cluster = ActorCluster([actor], store=store)
-    cluster._node._parts.durable().sweep_interval = sweeper.CHECK_INTERVAL
+    cluster._node._parts.durable().sweep_every(sweeper.CHECK_INTERVAL)
     async with virtual_time():
         cluster._epoch = THEN // 1_000 - anyio.current_time()
         async with cluster:
