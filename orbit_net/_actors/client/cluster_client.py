@@ -108,7 +108,6 @@ class _GatewayInvoker(Invoker):
 
     def start(self) -> None:
         super().start()
-        self._credentials.own_context = self._tasks.context
         for link in self._gateways:
             # The opener may be serving one user, whose variables the interceptors would apply to every caller.
             Context().run(self._tasks.start_soon, link.run)
@@ -225,13 +224,17 @@ class _ClientCaller(Caller):
         node_id, lookup = NodeId(token_hex(8), "client"), Lookup(StaticNodeResolver([]))
         self.settings, tls = secured(settings or LinkSettings(), tls, security, node_id)
         self._random = random or Random()
-        self._tasks = TaskOwner("a cluster client")
+        self._tasks = tasks = TaskOwner("a cluster client")
         self._typed: TypedCaller | None = None
         channels = ChannelFactory(
             tls=tls, interceptors=interceptors, connector=connector, settings=self.settings.channel_settings()
         )
         self._links = LinkPool(node_id, lookup, self.settings, channels, self._random, security)
-        credentials = CallerCredentials(channels.interceptors, lambda: [channels.authority(one) for one in targets])
+        credentials = CallerCredentials(
+            channels.interceptors,
+            lambda: [channels.authority(one) for one in targets],
+            own_context=lambda: tasks.context,
+        )
         gateways = [
             NodeLink(
                 node_id,

@@ -41,18 +41,22 @@ class CallerCredentials:
     A ``CallCredentials`` provider may sign for one server, and an invocation may go to any of them. So it runs for each
     of the ``authorities()``. Without those, as between nodes, it supplies the credentials of the link itself.
 
+    ``own_context()`` has further context variables for the functions, when they run for the link and for no caller.
+
     Attributes:
         interceptors: Those for a link's channel. They add the credential in :data:`opening_with`.
         vary: Whether there is any such function. Otherwise all callers have the empty credential.
-        own_context: Further context variables for the functions, when they run for the link itself and for no caller.
     """
 
     def __init__(
-        self, interceptors: Sequence[Interceptor[OutgoingCall]], authorities: Callable[[], Sequence[str]] | None = None
+        self,
+        interceptors: Sequence[Interceptor[OutgoingCall]],
+        authorities: Callable[[], Sequence[str]] | None = None,
+        own_context: Callable[[], Context] = Context,
     ) -> None:
         self._providers: list[Callable[[], Awaitable[Any]]] = []
         self.interceptors = list(interceptors)
-        self.own_context = Context()
+        self._own_context = own_context
         has_token = False
         for number, interceptor in enumerate(interceptors):
             if isinstance(interceptor, BearerToken) and not has_token:  # only the first adds its token
@@ -103,7 +107,7 @@ class CallerCredentials:
 
     async def _for_link(self, function: Callable[[], Awaitable[Result]]) -> Result:
         current = copy_context()
-        tokens = [variable.set(value) for variable, value in self.own_context.items() if variable not in current]
+        tokens = [variable.set(value) for variable, value in self._own_context().items() if variable not in current]
         try:
             return await function()
         finally:
