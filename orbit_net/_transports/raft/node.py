@@ -828,15 +828,21 @@ class RaftNode:
                 return change(now)
             return with_hints(change(now), now, self.transport)
 
+        def is_unblocked() -> bool:
+            return not driver.is_leader or driver.core.tracker.obstacle is None
+
         self._require_messages("change the members")
         # One change at a time (thesis §4.1): wait for the previous one instead of letting the core reject this one. A
         # node that is not the leader fails immediately.
         limit = self.config.limit(timeout)
+        began = anyio.current_time()  # the limit covers all waits and attempts together
         while True:
-            await self.wait_until(lambda: not driver.is_leader or driver.core.tracker.obstacle is None, timeout)
+            self.running()
+            await self._conditions.until(is_unblocked, limit, spent=anyio.current_time() - began)
             previous = driver.core.log.membership_index
+            left = began + limit - anyio.current_time()
             try:
-                index, _ = await self._settle(driver, limit, driver.change_membership(target, encode_command(command)))
+                index, _ = await self._settle(driver, left, driver.change_membership(target, encode_command(command)))
             except ProposalDropped:
                 is_overtaken = driver.is_leader and driver.core.log.membership_index != previous
                 if not is_overtaken:  # by a change that has waited for the same one

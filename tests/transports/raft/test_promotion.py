@@ -93,6 +93,29 @@ async def test_learner_is_not_promoted_after_a_short_round_in_which_an_import_ha
             assert len(cluster.machines[D].items) > 200
 
 
+async def test_change_that_others_overtake_keeps_its_deadline():
+    """Each change takes a round trip, so the timeout covers every single wait, but only two whole changes."""
+    added, errors = [], []
+
+    async def add(name):
+        try:
+            added.append(await leader.add_node(NodeId(name), name, learner=True, timeout=0.5))
+        except OutcomeUnknown as error:
+            errors.append(str(error))
+
+    async with memory_cluster(transport=links(delay=0.1)) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(UserCommand(0))
+        async with anyio.create_task_group() as tasks:
+            for name in "defg":
+                tasks.start_soon(add, name)
+        assert len(added) == 2
+        assert sorted(errors) == [
+            "the Raft proposal timed out; it may still be applied",
+            "timed out after 0.5 s waiting for the Raft cluster",
+        ]
+
+
 class SlowRestore(Ledger):
     """Restores a snapshot only once ``may_finish`` is set."""
 

@@ -271,14 +271,14 @@ class Conditions:
                 waiter.succeed(None)
         self.waiting = [pair for pair in self.waiting if not pair[1].done]
 
-    async def until(self, condition: Callable[[], bool], timeout: float) -> None:
-        """Wait until ``condition()`` holds; raises :class:`OutcomeUnknown` after ``timeout`` seconds."""
+    async def until(self, condition: Callable[[], bool], timeout: float, *, spent: float = 0.0) -> None:
+        """Wait until ``condition()`` holds; raises :class:`OutcomeUnknown` after ``timeout`` seconds less ``spent``."""
         if condition():
             return
         waiter = PendingRequest()
         self.waiting.append((condition, waiter))
         try:
-            with anyio.fail_after(timeout):
+            with anyio.fail_after(timeout - spent):
                 await waiter.wait()
         except TimeoutError as error:
             raise OutcomeUnknown(f"timed out after {timeout:g} s waiting for the Raft cluster") from error
