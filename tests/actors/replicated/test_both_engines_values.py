@@ -255,6 +255,45 @@ class Shares:
         self.owners = list(set(self.owners))
 
 
+@dataclass
+class Basket:
+    items: list[str] = field(default_factory=list)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "make", "items_of"),
+    [
+        (list[str], lambda items: items, lambda value: value),
+        (list[Any], lambda items: items, lambda value: value),
+        (Any, lambda items: items, lambda value: value),
+        (Basket, Basket, lambda value: value.items),
+        (dict[str, list[str]], lambda items: {"a": items}, lambda value: value["a"]),
+        (dict[str, Any], lambda items: {"a": items}, lambda value: value["a"]),
+        (tuple[list[str], int], lambda items: (items, 1), lambda value: value[0]),
+    ],
+    ids=lambda value: "" if callable(value) and not isinstance(value, type) else str(value),
+)
+async def test_nested_call_shares_no_object_between_two_actors(start, annotation, make, items_of):
+    class Holder(Actor[Basket]):
+        async def take(self, value: annotation) -> annotation:
+            items_of(value).append("callee")
+            self.state.items = items_of(value)
+            held.append(self.state.items)
+            return make(self.state.items)
+
+        @transactional
+        async def give(self) -> list[str]:
+            self.state.items = ["caller"]
+            result = await self.actor(Holder, "callee").take(make(self.state.items))
+            assert items_of(result) == ["caller", "callee"]
+            assert items_of(result) is not held[0]
+            return self.state.items
+
+    held = []
+    cluster = await start(Holder)
+    assert await cluster.actor(Holder, "caller").give() == ["caller"]
+
+
 async def test_constructor_may_change_the_rounding_and_the_order_each_time(start):
     class Sharer(Actor[Count]):
         async def echo(self, value: Shares) -> Shares:

@@ -157,6 +157,8 @@ class Mixed:
     ratio: float | None
     tree: Tree | Pair
     name: str = ""
+    weight: float = 0.5
+    labels: list[str] = field(default_factory=lambda: ["a"])
 
 
 def result_of(convert, value, active):
@@ -172,7 +174,8 @@ def test_compiled_and_generic_actor_state_serializers_give_the_same_results(stor
     converter, random, results = Converters(stored=stored).of(Mixed), Random(1), set()
     parts = [Decimal(1), "1", "NaN", 1, 0.5, True, None, [], Tree(1), Tree(1, [Tree("2")]), Pair(b"", 1), ["", 1]]
     parts += [{"size": 1, "children": []}, {"size": 1, "children": [{"size": None, "children": []}]}]
-    for _ in range(300):
+    parts += [float("inf"), ["a", "b"], ("a",), ["a", None]]
+    for _ in range(600):
         valid = Mixed(price=Decimal(1), ratio=0.5, tree=random.choice([Tree(1, [Tree(2)]), Pair(b"a", 1)]))
         written, name = converter.encode(valid), random.choice([*vars(valid), "other"])
         setattr(valid, name, random.choice(parts))
