@@ -11,7 +11,8 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 def test_calls_and_reminders_apply_once_and_are_strictly_serializable_under_simulated_faults():
     totals = count(simulate(3))
-    assert all(totals[name] for name in ("done", "unchanged", "unknown", "reminders", "waits")), totals
+    names = "done", "unchanged", "unknown", "reminders", "waits", "unlogged", "batches"
+    assert all(totals[name] for name in names), totals
 
 
 @pytest.mark.release

@@ -116,7 +116,7 @@ BUGS = {
     "the chain is not looked at on its own node": Bug(
         invoker, "_check_chain", "if invocation.reference in", "if False and invocation.reference in", seed=6
     ),
-    "the deadline does not travel": Bug(PendingInvocation, "wire", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
+    "the deadline does not travel": Bug(PendingInvocation, "timeout_ms", "min(left, _MAX_TIMEOUT)", "_MAX_TIMEOUT"),
     "a method begins though its caller is late": Bug(
         Mailbox, "is_due", 'if now < getattr(turn.reply_to, "until", math.inf):', "if True:"
     ),

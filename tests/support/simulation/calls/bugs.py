@@ -4,22 +4,30 @@ from orbit_net._actors.replicated import executor
 from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.firing import Firing
 from orbit_net._actors.replicated.states import GroupStates
-from orbit_net._transports.group.client import SystemClient
 from orbit_net._transports.raft.forwarding.core import ForwardingCore
+from orbit_net._transports.raft.forwarding.intake import ForwardIntake
+from orbit_net._transports.streams import session
 from support.mutation import Bug
 
 __all__ = ["BUGS"]
 
-_EARLY_READ = """node = self._node
-    if node.is_leader() and request[0] == "call" and request[3] == "read":
-        node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
-        early = node.requests.evaluate(request, node.evaluator._read)
-        if early.is_success:
-            return Outcome(Verdict.SUCCEEDED, early.result, 0)
-    return await"""
+_WITHOUT_LANE = """'' if messages and header.count(",") == 2 else header, trace"""
+"""Only the first call of a batch, and those with a key, keep the header that has their lane."""
 
 BUGS = {
-    "a read is answered from the overlay": Bug(SystemClient, "submit", "return await", _EARLY_READ),
+    "a deposed leader answers a read": Bug(
+        ForwardIntake, "_release_unlogged", "held.confirmation.result is not None", "True", seed=5
+    ),
+    "a read shows a write that never commits": Bug(
+        ForwardIntake,
+        "_release_unlogged",
+        "is_confirmed and held.log_index <=",
+        "is_confirmed or held.log_index >",
+        seed=3,
+    ),
+    "a batch is applied twice after a lost response": Bug(
+        session, "invocations_in", "header, trace", _WITHOUT_LANE, seed=2
+    ),
     "a retry runs again": Bug(executor, "_earlier_outcome", "if stored.sequence == lane.sequence:", "if False:"),
     "a late first attempt runs": Bug(
         executor, "_earlier_outcome", "if stored.sequence > lane.sequence", "if False", seed=4

@@ -6,7 +6,6 @@ import anyio
 
 from orbit_net.actors import connect
 from orbit_net.errors import InvocationFailed, OrbitError, Overloaded, SaveFailed, TransactionAborted
-from orbit_net.model import AddressableReference
 from support.simulation.calls.history import Call
 from support.simulation.calls.program import Ledger, Refused
 from support.simulation.violation import InvariantViolation
@@ -70,9 +69,7 @@ class Clients:
 
     def start_hasty_transfer(self, member):
         """Write and read on a leader that is about to lose its entries."""
-        token, key = self._new_token(), self._random.choice(KEYS)
-        keys, method, arguments = self._random.choice([((key,), "append", [token]), ((), "read", [])])
-        self._start(token, keys, partial(_invoke, key, method, arguments, None, 8.0), member)
+        self.start_simple(self._random.choice(KEYS), self._random.choice(["append", "read"]), member)
 
     def start_burst(self):
         """Send a client's calls through a follower that delays them, until later calls have reused their lanes."""
@@ -81,14 +78,26 @@ class Clients:
             return
         invoker = self._clients[host]._node._invoker
         [link] = [each for each in invoker._gateways if each.target == follower.address]
-        for key in KEYS:
-            invoker._owners[AddressableReference.of("Ledger", key)] = link
+        invoker._leader = link
         self._cluster.faults.delay_attempts(host, follower.host)
         for delay in (0.0, 0.6):
             for key in KEYS:
                 token = self._new_token()
                 work = partial(_invoke, key, "append", [token], None, 20.0)
                 self._world.after(delay, partial(self._start, token, (key,), work, host=host))
+
+    def start_batch(self):
+        """Make several calls of one client at once, and lose the connection at about the time of their responses."""
+        host = self._random.choice(self.hosts)
+        for key in self._random.choices(KEYS, k=5):
+            self.start_simple(key, self._random.choice(["append", "append", "read"]), host=host)
+        self._cluster.faults.lose_responses(host)
+
+    def start_simple(self, key, method, member=None, host=None):
+        """Start an ``append`` or a ``read``."""
+        token = self._new_token()
+        keys, arguments = ((key,), [token]) if method == "append" else ((), [])
+        self._start(token, keys, partial(_invoke, key, method, arguments, None, 8.0), member, host)
 
     def _true_time(self):
         return self._cluster.epoch + self._world.now

@@ -9,9 +9,12 @@ from zlib import crc32
 
 from orbit_net._actors.client import cluster_client
 from orbit_net._actors.replicated.rows import DUE
+from orbit_net._transports.group.state import unlogged_outcome
 from orbit_net._transports.raft.consensus import node_of
+from orbit_net._transports.raft.forwarding import core
+from orbit_net._transports.streams import session
 from orbit_net.node import EmbeddedNode
-from support.simulation.calls.clients import Clients
+from support.simulation.calls.clients import KEYS, Clients
 from support.simulation.calls.history import History
 from support.simulation.calls.program import Ledger
 from support.simulation.group import cluster as group
@@ -67,6 +70,25 @@ class Faults(GroupFaults):
         self.world.after(0.05, self.strike, partial(self.reset, client))
         self.world.after(1.0, self.heal)
 
+    def lose_responses(self, client):
+        """Reset the connections of a client that has just sent calls."""
+        self.world.after(self._random.uniform(0.002, 0.03), self.strike, partial(self.reset, client))
+
+    def overtake(self):
+        """Cut the leader off, write through its successor, and read on the old one: after a pause, or a lost write."""
+        clients, key = self._cluster.clients, self._random.choice(KEYS)
+        other = self.follower()
+        for member in self._leaders() if other is not None else ():
+            self.isolate(member.host, 3.5)
+            self.world.after(1.0, clients.start_simple, key, "append", other)
+            if self._random.random() < 0.5:
+                member.host.pause(3.0)
+                self.world.after(2.99, clients.start_simple, key, "read", member)
+            else:
+                clients.start_simple(key, "append", member)
+                self.world.after(0.02, clients.start_simple, key, "read", member)
+            self.quiet_until = self.world.now + 3.5
+
 
 class Cluster(group.Cluster):
     """The nodes and the clients of one seed. Every third has steps of a wall clock."""
@@ -75,6 +97,9 @@ class Cluster(group.Cluster):
         variant = replace(group.Variant.of(seed), hosts={}, themes=("clocks",) * (seed % 3 == 0))
         super().__init__(seed, variant)
         self.history = History()
+        self.unlogged = 0
+        self.batches = 0
+        """The outcomes without an entry, and the messages with several calls, that nodes have received."""
         self.epoch = None
         """The right wall clock at the simulation's time 0."""
 
@@ -87,6 +112,19 @@ class Cluster(group.Cluster):
     def __enter__(self):
         self._stack = ExitStack()
         stable = mock.patch.object(cluster_client, "hash", lambda value: crc32(str(value).encode()), create=True)
+
+        def count_unlogged(index, entry):
+            self.unlogged += 1
+            return unlogged_outcome(index, entry)
+
+        def count_batch(text, source):
+            messages = invocations_in(text, source)
+            self.batches += len(messages) > 1
+            return messages
+
+        invocations_in = session.invocations_in
+        self._stack.enter_context(mock.patch.object(core, "unlogged_outcome", count_unlogged))
+        self._stack.enter_context(mock.patch.object(session, "invocations_in", count_batch))
         for manager in (stable, on_simulated_machines(self.world), self.world):
             self._stack.enter_context(manager)
         return self
@@ -110,6 +148,11 @@ class Cluster(group.Cluster):
                 self.clients.start_request()
             if random.random() < 0.1:
                 self.clients.start_burst()
+            if random.random() < 0.1:
+                self.clients.start_batch()
+            if random.random() < 0.05:
+                world.run(world.now + 1)
+                self.faults.overtake()
         self.faults.end()
         self.wrong_clock.correct()
         self.is_closed = True

@@ -25,6 +25,8 @@ def count(cluster):
         **{outcome: outcomes[outcome] for outcome in ("done", "unchanged", "unknown")},
         "reminders": len(cluster.history.planned),
         "waits": len(cluster.history.effects),
+        "unlogged": cluster.unlogged,
+        "batches": cluster.batches,
         "lives": sum(each.host.lives for each in cluster.voters),
         "disks": cluster.faults.lost_disks,
         "steps": cluster.wrong_clock.steps,
@@ -35,8 +37,8 @@ def run(seed, runs, say=print):
     """Run ``runs`` seeds starting at ``seed``; return whether all passed."""
     summary = (
         "{done:,} calls done, {unchanged:,} without effect, {unknown:,} unknown; {reminders:,} reminders, {waits:,} "
-        "waits; {lives:,} node starts, {disks:,} lost disks, {steps:,} clock steps; strictly serializable, each call "
-        "and each reminder once"
+        "waits; {unlogged:,} outcomes without an entry, {batches:,} batches; {lives:,} node starts, {disks:,} lost "
+        "disks, {steps:,} clock steps; strictly serializable, each call and each reminder once"
     )
     return run_seeds(simulate, count, summary, seed, runs, say)
 

@@ -29,10 +29,11 @@ __all__ = ["BUGS", "STRANDING_BUGS"]
 _EARLY_REFUSAL = """node = self._node
     if node.is_leader() and key is None and request[0] == "commit":
         node.evaluator._trim_overlay(node.driver.core.term, node.driver.applied)
-        early = node.requests.evaluate(__import__("json").loads(part[1:])[-1], node.evaluator._read)
+        fields = __import__("json").loads(encode_part(None, request)[1:])[-1]
+        early = node.requests.evaluate(fields, node.evaluator._read)
         if not early.is_success:
             return Outcome(Verdict.FAILED, early.result, 0)
-    return await"""
+    forwarder ="""
 
 BUGS = {
     # --- the leader
@@ -40,8 +41,8 @@ BUGS = {
     "a request is evaluated before earlier terms are applied": Bug(
         Evaluator, "append", "if applied < core.tracker.start:", "if False:", seed=19
     ),
-    "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "return await", _EARLY_REFUSAL, seed=4),
-    "the overlay has no rows": Bug(Evaluator, "_read", "self._rows.get(row)", "None"),
+    "a refusal is reported from uncommitted state": Bug(SystemClient, "submit", "forwarder =", _EARLY_REFUSAL, seed=4),
+    "the overlay has no rows": Bug(Evaluator, "_read", "if row in self._rows", "if False"),
     "a read is not validated": Bug(Executor, "_commit", "*reads.items(), ", "*(), "),
     # --- shared entries
     "a request does not see the earlier ones of its entry": Bug(
