@@ -389,7 +389,7 @@ class MessageProto(_pb.Message, name="orbit.shared.MessageProto", pool=default_m
 
     batch: "str" = _pb.declare(104, "string")
     """Several invocations, or several results, in place of all other fields. A client sends it only after the response
-    header `orbit-batches: 1`, and a node only to a client that has sent one. docs/internals/formats.md has its format.
+    header `orbit-batches: 1`, and a node only to a client that has sent one. orbit_net's module `batches` has its format.
     """
 
 

@@ -152,7 +152,7 @@ COMMENTS: dict[str, str] = {
     'orbit.shared.MessageProto.lease': 'The lease that the requester expects the target node to hold; 0 if unspecified. A node that holds another lease\ndoes not run the request.',
     'orbit.shared.MessageProto.withdrawn': 'Cancels the request with this message ID, and has no content. The request is not run unless it has already started,\nand needs no response.',
     'orbit.shared.MessageProto.client': "The host of the client whose request a node forwards; empty for the node's own requests. It is ignored unless the\nsender is a node.",
-    'orbit.shared.MessageProto.batch': 'Several invocations, or several results, in place of all other fields. A client sends it only after the response\nheader `orbit-batches: 1`, and a node only to a client that has sent one. docs/internals/formats.md has its format.',
+    'orbit.shared.MessageProto.batch': "Several invocations, or several results, in place of all other fields. A client sends it only after the response\nheader `orbit-batches: 1`, and a node only to a client that has sent one. orbit_net's module `batches` has its format.",
     'orbit.shared.MessageTargetProto': 'The destination of a message.',
     'orbit.shared.MessageTargetProto.unicast_target': 'Direct delivery to one node.',
     'orbit.shared.MessageTargetProto.routed_unicast_target': 'Delivery through other nodes.',
