@@ -152,6 +152,20 @@ def _cost_and_rate(work: str, samples: Samples, peer: str) -> str:
     return f"{_value(work, ['total_us'])(samples, peer)}, {_figure(median(samples[peer][work]['rate']))}/s"
 
 
+def _store_cost(work: str, samples: Samples, peer: str) -> str:
+    """Return a store's cost and rate. PySyncObj's are those of the setting with the lowest median of CPU time."""
+    figures = samples[peer][work]
+    if "total_us" in figures:
+        return _cost_and_rate(work, samples, peer)
+
+    def series(setting: str, name: str) -> list[float]:
+        return figures[store_rows.figure_with(setting, name)]
+
+    best = min(store_rows.PYSYNCOBJ_SETTINGS, key=lambda setting: median(series(setting, "total_us")))
+    chosen = {name: series(best, name) for name in ("total_us", "rate")}
+    return f"{_cost_and_rate(work, {peer: {work: chosen}}, peer)} ({best})"
+
+
 def _rate_in(second: int, samples: Samples, peer: str) -> str:
     return _figure(dict(enumerate(samples[peer]["stream"]["rate"], 1))[second])
 
@@ -615,24 +629,39 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
         "Beside PySyncObj and etcd",
         """Each store runs as three processes. A cell has the CPU time of all its processes for one call, with the
         callers and the heartbeats, and then the calls per second. A row names the call, the number of callers, and
-        their process.
+        where they run.
 
-        - A *transfer* moves one unit between two accounts, unless that overdraws one. In orbit_net it is a
-          `@transactional` method of an actor class. The refusal and the sums are checked.
-        - A *put* stores 100 characters, and a *read* is a linearizable read of those.
+        | Call | orbit_net | PySyncObj | etcd |
+        |---|---|---|---|
+        | *actor transfer*: move one unit, unless that overdraws | a `@transactional` method | a command | a `Txn` |
+        | *actor read*: read a balance linearizably | the actor's `balance()` | a command | a `Range` |
+        | *key-value put*: store 100 characters | `ReplicatedKeyValue.put` | a command | a `Put` |
+        | *key-value get*: read those linearizably | `ReplicatedKeyValue.get` | a command | a `Range` |
+
+        Each store holds 10,000 accounts, which are actors in orbit_net. Each caller of a transfer or an actor read
+        walks through its own share of them, so consecutive calls go to different accounts. After each sample of
+        transfers, the refusal of an overdraft and the sum of all accounts are checked. The key-value rows use no
+        actors: each caller puts one key of its own, and all callers get the same key.
+
+        **Only the rows with clients compare orbit_net and etcd like with like.** There, the callers of both are in a
+        fourth process. With *four clients*, each of four processes has 16 callers, so fewer calls can share a message.
+        On *a leader* or *a follower*, the callers of orbit_net and PySyncObj run inside that node, so those two compare
+        like with like. etcd's callers are still in a fourth process, and its figures include that process and the
+        requests from it.
 
         orbit_net has its default settings, and syncs its log before it acknowledges an entry, as etcd does.
 
-        No setting of PySyncObj suits all rows. So each repetition runs three, and keeps the lowest CPU time and the
-        highest rate: as shipped, where entries leave with the heartbeat every 100 ms; with a heartbeat and a tick of 5
-        ms; and unbatched. Idle, it is as shipped. It has no read index, so a read is a command. It never syncs its
-        journal, and can lose acknowledged writes in a power failure. Its first column adds that sync. Even then it
-        does not sync its votes or snapshots, and has no checksums. It has no client for other processes.
+        No setting of PySyncObj suits all rows, so each repetition runs three: as *shipped*, where entries leave with
+        the heartbeat every 100 ms; with a heartbeat and a tick of *5 ms*; and *unbatched*. A cell names the setting
+        with the lowest median of CPU time, and has both figures from it, so another setting may have a higher rate.
+        Idle, it is as shipped. It has no read index, so a read is a command. It never syncs its journal, and can lose
+        acknowledged writes in a power failure. Its first column adds that sync. Even then it does not sync its votes or
+        snapshots, and has no checksums. It has no client for other processes.
 
-        etcd's callers are always in a fourth process, on `grpc.aio`, and call the leader unless the row names a
-        follower. etcd cannot compute in a transaction, so that client remembers the balances. A transfer is then one
+        etcd's clients use `grpc.aio`, and call the leader unless the row names a follower. etcd cannot compute in a
+        transaction, so a client reads all balances before the measured time, and remembers them. A transfer is then one
         `Txn`, which is etcd's best case.""",
-        {work: partial(_cost_and_rate, work) for work in store_rows.ROWS}
+        {work: partial(_store_cost, work) for work in store_rows.ROWS}
         | {"idle, CPU per second": _value(store_rows.IDLE, ["total_us"], " ms", per=1_000)},
     ),
     "group": (

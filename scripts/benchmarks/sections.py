@@ -74,7 +74,7 @@ _TRANSPORTS = [
 _ON_PYPY = _loops("PyPy", "benchmarks.transports.orbit", pypy=True)
 _BULK = ("pipelined-64kib", "pipelined-1mib")
 _STORES = ("SQLite", "key space", "etcd", "PostgreSQL")
-_IN_PROCESS = (*(work for work, row in store_rows.ROWS.items() if row.place != "client"), store_rows.IDLE)
+_IN_PROCESS = (*(work for work, row in store_rows.ROWS.items() if row.is_on_node), store_rows.IDLE)
 LOADS = ("0.8", "2", "5")
 
 

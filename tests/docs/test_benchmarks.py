@@ -6,6 +6,7 @@ import pytest
 from benchmarks import page
 from benchmarks.command import DATA, DETAILS, PAGE, ROOT
 from benchmarks.sections import SECTIONS
+from benchmarks.whole.store_rows import figure_with
 
 pytestmark = pytest.mark.once
 
@@ -27,6 +28,15 @@ def test_durable_calls_are_compared_with_the_slower_baseline_of_each_repetition(
     rates = {"bare": [1000, 4000, 4000], "stateless": [2000] * 3, "durable": [500, 1000, 400]}
     text = page.section("durable", {"S": {work: {"rate": values} for work, values in rates.items()}})
     assert text.endswith("|S|4,000 ±68 %|2,000 ±0 %|500 ±109 %|0.50× ±54 %|\n")
+
+
+def test_pysyncobj_has_both_figures_from_the_setting_with_the_lowest_median_cost():
+    costs = {"5 ms": [10, 300, 300], "unbatched": [200, 200, 200], "shipped": [400, 20, 400]}
+    rates = {"5 ms": [9000] * 3, "unbatched": [5000] * 3, "shipped": [600] * 3}
+    figures = {figure_with(setting, "total_us"): values for setting, values in costs.items()}
+    figures |= {figure_with(setting, "rate"): values for setting, values in rates.items()}
+    text = page.section("stores", {"PySyncObj": {"actor read, 64 on a leader": figures}})
+    assert "|actor read, 64 on a leader|200 µs ±0 %, 5,000/s (unbatched)|\n" in text
 
 
 def test_warm_up_shows_single_seconds_and_no_median():

@@ -18,7 +18,7 @@ from benchmarks.workloads import Figures
 
 NAMES = ("a", "b", "c")
 PORT = 7200
-_LIMIT = 40.0
+LIMIT = 40.0
 """Seconds for a command: below the limit of the whole sample, so that a failure shows the node's own traceback."""
 
 
@@ -55,7 +55,7 @@ def addresses(hosts: dict[str, str]) -> dict[str, str]:
 
 def ask(node: Worker, work: str, seconds: float = 0) -> Figures:
     """Run a workload on a node. Blocks."""
-    return node.ask(limit=_LIMIT, work=work, seconds=seconds)
+    return node.ask(limit=LIMIT, work=work, seconds=seconds)
 
 
 async def find_leader(nodes: list[Worker]) -> Worker:
@@ -84,5 +84,5 @@ def started(kind: str, hosts: dict[str, str] | None = None) -> Generator[list[Wo
             arguments = f"{__package__}.{module}", sniffio.current_async_library(), json.dumps(asdict(place))
             nodes.append(stack.enter_context(Worker(*arguments)))
         for node in nodes:
-            node.answer(limit=_LIMIT)
+            node.answer(limit=LIMIT)
         yield nodes

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from time import perf_counter, process_time
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import anyio
 
@@ -16,6 +17,10 @@ from .nodes import ask, cpu, find_leader
 from .store_rows import ROWS, Row
 
 BALANCE = 10**9
+PREFIX = "stored-"
+ACCOUNTS = [f"{PREFIX}{number}" for number in range(10_000)]
+OPENING = BALANCE + 1
+"""The first balance of a stored account. An actor that was never stored has another, which the audit would notice."""
 _SETTLE = 0.3
 """Seconds in which followers finish the previous writes: a few heartbeats of any store."""
 _VALUE = "x" * 100
@@ -25,7 +30,11 @@ class Store(Protocol):
     async def transfer(self, source: str, target: str, amount: int) -> bool:
         """Move an amount between two accounts, and return False if the source does not cover it."""
 
-    async def balance(self, account: str) -> int: ...
+    async def balance(self, account: str) -> int:
+        """Read a balance linearizably."""
+
+    async def total(self) -> int:
+        """Return the sum of all stored accounts."""
 
     async def put(self, key: str, value: str) -> object: ...
 
@@ -33,29 +42,61 @@ class Store(Protocol):
         """Read a value linearizably."""
 
 
-async def run_callers(store: Store, row: Row, seconds: float) -> Figures:
-    """Run the callers of a row. Each has its own key and two accounts, and waits for each result."""
+class Part(NamedTuple):
+    """One of the equal parts into which processes divide the callers of a row."""
 
-    async def transfer(caller: int) -> None:
-        check(await store.transfer(f"payer-{caller}", f"payee-{caller}", 1), True)
+    number: int
+    of: int
 
-    async def read(_: int) -> None:
-        check(await store.get("0"), _VALUE)  # after the rows of put
 
-    calls = {"transfer": transfer, "put": lambda caller: store.put(str(caller), _VALUE), "read": read}
-    return await repeat(calls[row.call], row.callers, seconds)
+_WHOLE = Part(0, 1)
+
+
+class Callers:
+    """The callers of one process. Each walks through its own share of the accounts, and waits for each result."""
+
+    def __init__(self, store: Store, part: Part = _WHOLE) -> None:
+        self._store = store
+        self._part = part
+        self._steps: Counter[range] = Counter()  # by share; kept between samples, which are too short for a whole walk
+
+    async def run(self, row: Row, seconds: float) -> Figures:
+        async def transfer(caller: int) -> None:
+            payer = self._advance(range(2 * caller, len(ACCOUNTS), 2 * row.callers))
+            check(await self._store.transfer(ACCOUNTS[payer], ACCOUNTS[payer + 1], 1), True)
+
+        async def read(caller: int) -> None:
+            account = self._advance(range(caller, len(ACCOUNTS), row.callers))
+            check(await self._store.balance(ACCOUNTS[account]) > 0, True)
+
+        async def put(caller: int) -> None:
+            await self._store.put(str(caller), _VALUE)
+
+        async def get(_: int) -> None:
+            check(await self._store.get("0"), _VALUE)  # after the rows of put
+
+        call = {"actor transfer": transfer, "actor read": read, "key-value put": put, "key-value get": get}[row.call]
+        own = range(self._part.number, row.callers, self._part.of)
+        return await repeat(lambda task: call(own[task]), len(own), seconds)
+
+    def commands(self) -> Workloads:
+        """Return a command for each row."""
+        return {work: partial(self.run, row) for work, row in ROWS.items()}
+
+    def _advance(self, share: range) -> int:
+        """Return the next account of a share. The first follows the last."""
+        step = self._steps[share]
+        self._steps[share] = step + 1
+        return share[step % len(share)]
 
 
 async def audit(store: Store, _: float = 0) -> Figures:
-    """Check that an overdraft is refused, and that the transfers have kept the sum of two accounts."""
-    check(await store.transfer("payer-0", "payee-0", 3 * BALANCE), False)
-    check(await store.balance("payer-0") + await store.balance("payee-0"), 2 * BALANCE)
+    """Check that an overdraft is refused, and that the transfers have kept the sums of one pair and of all accounts."""
+    payer, payee = ACCOUNTS[:2]
+    check(await store.transfer(payer, payee, 3 * OPENING), False)
+    check(await store.balance(payer) + await store.balance(payee), 2 * OPENING)
+    check(await store.total(), len(ACCOUNTS) * OPENING)
     return {}
-
-
-def commands(store: Store) -> Workloads:
-    """Return the commands of a node that runs callers."""
-    return {"audit": partial(audit, store)} | {work: partial(run_callers, store, row) for work, row in ROWS.items()}
 
 
 async def cost(callers: Callable[[], Awaitable[Figures]], servers_cpu: Callable[[], float]) -> Figures:
@@ -80,5 +121,5 @@ async def cost_on_node(nodes: list[Worker], work: str, seconds: float) -> Figure
         return ask(node, work, seconds)
 
     leader = await find_leader(nodes)
-    node = leader if ROWS[work].place == "leader" else next(node for node in nodes if node is not leader)
+    node = leader if ROWS[work].place == "a leader" else next(node for node in nodes if node is not leader)
     return await cost(callers, partial(cpu, *nodes))

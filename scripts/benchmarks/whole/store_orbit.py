@@ -1,4 +1,4 @@
-"""orbit_net in the comparison of replicated stores: a node, and the process that measures three and is their client."""
+"""orbit_net in the comparison of replicated stores: a node, a client, and the process that measures and is a client."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from orbit_net.node import EmbeddedNode
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
 
 from .nodes import Place, addresses, cpu, find_leader, new_hosts, started
-from .store import audit, commands, cost, cost_on_node, idle_cost, run_callers
-from .store_rows import IDLE, ROWS
-from .wallets import Wallet
+from .store import PREFIX, Callers, audit, cost, cost_on_node, idle_cost
+from .store_clients import Assignment, cost_on_clients, started_clients
+from .store_rows import IDLE, ROWS, Row
+from .wallets import Wallet, open_accounts
 
 
 class _Accounts:
@@ -35,6 +36,9 @@ class _Accounts:
 
     async def balance(self, account: str) -> int:
         return await self._cluster.actor(Wallet, account).balance()
+
+    async def total(self) -> int:
+        return sum([purse.balance async for _, purse in self._cluster.scan(Wallet, prefix=PREFIX)])
 
 
 class _Store(_Accounts):
@@ -55,17 +59,27 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
         place.name, place.addresses(), data=place.folder, actors=[Wallet], state_machine=KeyValueStore()
     )
     async with node:
-        yield {"role": role} | commands(_Store(node))
+        yield {"role": role} | Callers(_Store(node)).commands()
+
+
+@asynccontextmanager
+async def _run_client(argument: str) -> AsyncGenerator[Workloads, None]:
+    assignment = Assignment.parse(argument)
+    async with actors.connect(list(assignment.addresses.values())) as client:
+        yield Callers(_Accounts(client), assignment.part).commands()
 
 
 @asynccontextmanager
 async def _measure_cluster(kind: str) -> AsyncGenerator[Workloads, None]:
-    async def measure(work: str, seconds: float) -> Figures:
-        if ROWS[work].place == "client":
-            figures = await cost(partial(run_callers, accounts, ROWS[work], seconds), nodes_cpu)
+    async def measure(row: Row, seconds: float) -> Figures:
+        if row.is_on_node:
+            figures = await cost_on_node(nodes, row.label, seconds)
+        elif row.place == "four clients":
+            figures = await cost_on_clients(clients, row.label, seconds, nodes_cpu)
         else:
-            figures = await cost_on_node(nodes, work, seconds)
-        await audit(accounts)
+            figures = await cost(partial(callers.run, row, seconds), nodes_cpu)
+        if row.is_transfer:
+            await audit(accounts)
         return figures
 
     hosts = new_hosts()
@@ -73,8 +87,13 @@ async def _measure_cluster(kind: str) -> AsyncGenerator[Workloads, None]:
         await find_leader(nodes)
         nodes_cpu = partial(cpu, *nodes)
         async with actors.connect(list(addresses(hosts).values())) as client:
+            await open_accounts(client)
             accounts = _Accounts(client)
-            yield {IDLE: partial(idle_cost, nodes_cpu)} | {work: partial(measure, work) for work in ROWS}
+            callers = Callers(accounts)
+            rows = {work: partial(measure, row) for work, row in ROWS.items()}
+            with started_clients(f"{__name__}:CLIENT", addresses(hosts)) as clients:
+                yield {IDLE: partial(idle_cost, nodes_cpu)} | rows
 
 
+CLIENT = SimpleNamespace(connect=_run_client)
 CLUSTER = SimpleNamespace(connect=_measure_cluster)

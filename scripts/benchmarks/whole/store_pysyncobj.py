@@ -20,14 +20,14 @@ from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from benchmarks.workloads import Figures, Workloads, check
 
 from .nodes import Place, ask, cpu, find_leader, started
-from .store import BALANCE, commands, cost_on_node, idle_cost
-from .store_rows import IDLE, ROWS
+from .store import ACCOUNTS, OPENING, Callers, audit, cost_on_node, idle_cost
+from .store_rows import IDLE, PYSYNCOBJ_SETTINGS, ROWS, figure_with
 
 _SHIPPED = {"appendEntriesUseBatch": True, "appendEntriesPeriod": 0.1, "autoTickPeriod": 0.05}
 _SETTINGS = {
     "5 ms": _SHIPPED | {"appendEntriesPeriod": 0.005, "autoTickPeriod": 0.005},
     "unbatched": _SHIPPED | {"appendEntriesUseBatch": False},
-    "shipped": _SHIPPED,  # last, so that an idle cluster has it
+    "shipped": _SHIPPED,
 }
 
 
@@ -39,17 +39,25 @@ class _Bank(SyncObj):
         self._values: dict[str, str] = {}
 
     @replicated
+    def open_accounts(self) -> None:
+        self._balances = dict.fromkeys(ACCOUNTS, OPENING)
+
+    @replicated
     def transfer(self, source: str, target: str, amount: int) -> bool:
-        rest = self._balances.get(source, BALANCE) - amount
+        rest = self._balances[source] - amount
         if rest < 0:
             return False
         self._balances[source] = rest
-        self._balances[target] = self._balances.get(target, BALANCE) + amount
+        self._balances[target] += amount
         return True
 
     @replicated
     def balance(self, account: str) -> int:
-        return self._balances.get(account, BALANCE)
+        return self._balances[account]
+
+    @replicated
+    def total(self) -> int:
+        return sum(self._balances.values())
 
     @replicated
     def put(self, key: str, value: str) -> bool:
@@ -91,8 +99,13 @@ class _Store:
         self._results: list[tuple[asyncio.Future[Any], tuple[Any, ...]]] = []
         self.transfer = partial(self._call, bank.transfer)
         self.balance = partial(self._call, bank.balance)
+        self.total = partial(self._call, bank.total)
         self.get = partial(self._call, bank.get)
         bank.addOnTickCallback(self._hand_over)
+
+    async def open_accounts(self, _: float) -> Figures:
+        await self._call(self._bank.open_accounts)
+        return {}
 
     async def put(self, key: str, value: str) -> None:
         check(await self._call(self._bank.put, key, value), isinstance(self._bank, _SyncedBank))
@@ -139,7 +152,9 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
     await tune(_SHIPPED, 0)
     try:
         tunings = {name: partial(tune, setting) for name, setting in _SETTINGS.items()}
-        yield {"role": role} | tunings | commands(_Store(bank))
+        store = _Store(bank)
+        commands = {"role": role, "open accounts": store.open_accounts, "audit": partial(audit, store)}
+        yield commands | tunings | Callers(store).commands()
     finally:
         bank.destroy_synchronous()
 
@@ -153,13 +168,16 @@ async def _measure_cluster(kind: str) -> AsyncGenerator[Workloads, None]:
         return await cost_on_node(nodes, work, seconds)
 
     async def measure(work: str, seconds: float) -> Figures:
-        runs = [await measure_with(setting, work, seconds) for setting in _SETTINGS]
-        if ROWS[work].call == "transfer":
+        figures = {}
+        for setting in PYSYNCOBJ_SETTINGS:  # the page chooses one, when it has all repetitions
+            run = await measure_with(setting, work, seconds)
+            figures |= {figure_with(setting, name): value for name, value in run.items()}
+        if ROWS[work].is_transfer:
             ask(await find_leader(nodes), "audit")
-        return {"rate": max(run["rate"] for run in runs), "total_us": min(run["total_us"] for run in runs)}
+        return figures
 
     with started(kind) as nodes:
-        await find_leader(nodes)
+        ask(await find_leader(nodes), "open accounts")
         yield {IDLE: partial(idle_cost, partial(cpu, *nodes))} | {work: partial(measure, work) for work in ROWS}
 
 

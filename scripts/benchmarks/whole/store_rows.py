@@ -6,17 +6,47 @@ from typing import Literal, NamedTuple
 
 
 class Row(NamedTuple):
-    call: Literal["transfer", "put", "read"]
+    call: Literal["actor transfer", "actor read", "key-value put", "key-value get"]
     callers: int
-    place: Literal["leader", "follower", "client"]
-    """The process that has the callers."""
+    place: Literal["a leader", "a follower", "a client", "four clients"]
+    """The processes that have the callers."""
+
+    @property
+    def label(self) -> str:
+        return f"{self.call}, {self.callers} on {self.place}"
+
+    @property
+    def is_on_node(self) -> bool:
+        return self.place in ("a leader", "a follower")
+
+    @property
+    def is_transfer(self) -> bool:
+        return self.call == "actor transfer"
 
 
-_PLACES = {"transfer": ("leader", "follower", "client"), "put": ("leader", "follower"), "read": ("leader", "follower")}
 ROWS = {
-    f"{call}, {callers} on a {place}": Row(call, callers, place)
-    for call, places in _PLACES.items()
-    for callers in (64, 1)
-    for place in places
+    row.label: row
+    for row in (
+        Row("actor transfer", 64, "a client"),
+        Row("actor transfer", 64, "four clients"),
+        Row("actor transfer", 1, "a client"),
+        Row("actor read", 64, "a client"),
+        Row("actor read", 64, "four clients"),
+        Row("actor read", 1, "a client"),
+        Row("actor transfer", 64, "a leader"),
+        Row("actor transfer", 64, "a follower"),
+        Row("actor transfer", 1, "a leader"),
+        Row("actor read", 64, "a leader"),
+        Row("actor read", 1, "a leader"),
+        Row("key-value put", 64, "a leader"),
+        Row("key-value get", 64, "a leader"),
+    )
 }
 IDLE = "idle"
+PYSYNCOBJ_SETTINGS = ("5 ms", "unbatched", "shipped")
+"""In the order of their runs. The shipped one is last, so that an idle cluster has it."""
+
+
+def figure_with(setting: str, figure: str) -> str:
+    """Return the name under which a figure of one of PySyncObj's settings is stored."""
+    return f"{figure}, {setting}"

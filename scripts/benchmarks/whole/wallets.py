@@ -12,9 +12,9 @@ from benchmarks.workloads import check
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed
 
-from .store import BALANCE
+from .store import ACCOUNTS, BALANCE, OPENING
 
-STORED = 10_000
+STORED = len(ACCOUNTS)
 """The number of actors that a scan reads."""
 _BATCH = 100
 Call = Callable[[int], Awaitable[object]]
@@ -85,8 +85,13 @@ ACTORS = [Wallet, Catalog]
 async def fill(cluster: Any) -> None:
     """Store the states that the calls read."""
     await cluster.actor(Catalog, "one").fill(_ITEMS)
+    await open_accounts(cluster)
+
+
+async def open_accounts(cluster: Any) -> None:
+    """Store a wallet for each account."""
     for first in range(0, STORED, _BATCH):
-        await cluster.actor(Wallet, "bank").pay([f"stored-{n}" for n in range(first, first + _BATCH)], 1)
+        await cluster.actor(Wallet, "bank").pay(ACCOUNTS[first : first + _BATCH], OPENING - BALANCE)
 
 
 def calls_through(cluster: Any) -> dict[str, Call]:
