@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 from clusters.etcd import find_etcd
 
-from chaos import actors, network, raft, silence, transactions, wallet_outages, wallet_overload, wallets
+from chaos import actors, network, raft, silence, transactions, wallet_group, wallet_outages, wallet_overload, wallets
 from chaos.scenario import Outcome, Trial
 from support.postgres_server import missing_postgres
 
@@ -31,6 +31,7 @@ def no_etcd() -> str | None:
 ACTORS = (network.missing, no_etcd)
 SILENCE = (network.missing, no_etcd, missing_postgres)
 ISOLATED: dict[str, tuple[Scenario, Sequence[Need]]] = {
+    "wallets-group": (wallet_group.on_embedded_nodes, (network.missing,)),
     "silence-keyspace": (silence.on_keyspace, (network.missing,)),
     "silence-keyspace-short": (silence.briefly_on_keyspace, (network.missing,)),
     "silence-etcd": (silence.on_etcd, SILENCE),

@@ -5,6 +5,7 @@ import time
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import NamedTuple
+from zlib import crc32
 
 from orbit_net.actors import Actor, transactional
 from orbit_net.errors import InvocationFailed
@@ -26,6 +27,20 @@ class Purse:
 
     balance: Decimal = Decimal(0)
     entries: list[Entry] = field(default_factory=list)
+
+
+class Statement(NamedTuple):
+    """A short summary of a wallet: its balance, the count of its entries, and a checksum of their operations."""
+
+    balance: Decimal
+    entries: int
+    checksum: int
+
+    @classmethod
+    def of(cls, entries: list[Entry]) -> "Statement":
+        """Summarize some entries."""
+        balance = sum((entry.amount for entry in entries), Decimal(0))
+        return cls(balance, len(entries), crc32(repr([entry.number for entry in entries]).encode()))
 
 
 class Wallet(Actor[Purse]):
@@ -69,6 +84,10 @@ class Wallet(Actor[Purse]):
     async def process(self) -> int:
         """Return the ID of the process that hosts the wallet."""
         return os.getpid()
+
+    async def statement(self) -> Statement:
+        """Read the wallet. Unlike the whole state, the result is small enough for a batch."""
+        return Statement.of(self.state.entries)
 
     async def read(self) -> Purse:
         return self.state

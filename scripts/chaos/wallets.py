@@ -38,7 +38,7 @@ _MAX_DELAY: Final = 6.0
 """Seconds until a reminder is due, so that many become due while nothing runs."""
 _PROGRESS: Final = 150
 """Operations that must be acknowledged after each fault."""
-_UNCHANGED: Final = (InvocationFailed, TransactionAborted, Overloaded, SaveFailed)
+UNCHANGED: Final = (InvocationFailed, TransactionAborted, Overloaded, SaveFailed)
 """The errors that are documented to mean that nothing has changed."""
 
 
@@ -103,7 +103,7 @@ class Callers:
         except OrbitError as error:
             if retry and INSUFFICIENT not in str(error):
                 raise
-            if isinstance(error, _UNCHANGED):
+            if isinstance(error, UNCHANGED):
                 operation.outcome = "rejected"
         else:
             operation.outcome = "acknowledged"

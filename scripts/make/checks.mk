@@ -121,7 +121,7 @@ sim-%: .venv-full/installed ## simulate raft (STEPS=n), tx, replicas, group, cal
 
 wallets: .venv-full/installed ## check 1,000 durable wallets under faults, on each state store and both loops: SEED=n
 	$(BIN)/python scripts/chaos --seed $(SEED) $(call pick,--loop trio) \
-		$(addprefix wallets-,sqlite keyspace $(call pick,outages-short,etcd postgres failover outages overload overload-postgres))
+		$(addprefix wallets-,sqlite keyspace group $(call pick,outages-short,etcd postgres failover outages overload overload-postgres))
 
 # The runs mostly wait, so two run at a time.
 silence: .venv-full/installed ## check the recovery from faults that close no connection, as root on Linux: FAULTS="name…" SEED=n
