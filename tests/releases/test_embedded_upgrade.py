@@ -41,14 +41,6 @@ def old_release(tmp_path_factory):
     return check_out(COMMITS["0.12.0"], tmp_path_factory.mktemp("release"))
 
 
-async def lead(nodes, name):
-    if (leader := await nodes.leader()) != name:
-        await nodes[leader].call("hand_over", name)
-    for process in nodes.running.values():
-        await process.call("keys")
-        assert await process.call("leader") == name
-
-
 class KeyedLoad:
     """Sends numbered requests with idempotency keys to random nodes, and records the first result of each.
 
@@ -141,11 +133,11 @@ async def test_rolling_upgrade_and_rollback_under_keyed_load_apply_each_request_
                 tasks.start_soon(load.run)
             await load.progress_and_repeat()
             for name, how, next_release, leaders in steps:
-                await lead(nodes, name)
+                await nodes.lead(name)
                 await nodes.stop(name, how=how)
                 await nodes.start(name, release=next_release, backend="trio" if name == "b" else "asyncio", **program)
                 for leader in leaders:
-                    await lead(nodes, leader)
+                    await nodes.lead(leader)
                     await load.progress_and_repeat()
             load.is_stopping = True
         await load.verify()

@@ -75,34 +75,35 @@ class Group:
 
     def __init__(self, root, peers, tasks):
         self.root, self.peers, self.running, self._tasks = root, peers, {}, tasks
+        self.clients = []
 
     def __getitem__(self, name):
         return self.running[name]
 
     async def start(self, *names, release=None, wait=True, **options):
         """Start nodes. ``release`` is the folder of another version, and ``options`` are those of :func:`serve`."""
-        tests = Path(__file__).parents[1]
-        environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, [release or tests.parent, tests]))}
         for name in names:
-            command = [sys.executable, "-m", __name__, json.dumps({"name": name, "peers": self.peers} | options)]
-            with (self.root / f"{name}.log").open("a") as log:
-                process = await anyio.open_process(command, cwd=self.root, env=environment, stderr=log)
-            self.running[name] = Process(process)
-            self._tasks.start_soon(self.running[name].receive)
+            self.running[name] = await self._open(name, release, {"name": name} | options)
         for name in names if wait else ():
             await self[name].call("wait_ready")
 
+    async def start_client(self, name, *, release=None):
+        """Return a process that is no node, and runs the ``ClientCommands`` of ``upgrade_wallets``."""
+        self.clients.append(await self._open(name, release, {"is_client": True}))
+        return self.clients[-1]
+
+    async def _open(self, name, release, options):
+        tests = Path(__file__).parents[1]
+        environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, [release or tests.parent, tests]))}
+        command = [sys.executable, "-m", __name__, json.dumps({"peers": self.peers} | options)]
+        with (self.root / f"{name}.log").open("a") as log:
+            process = Process(await anyio.open_process(command, cwd=self.root, env=environment, stderr=log))
+        self._tasks.start_soon(process.receive)
+        return process
+
     async def stop(self, *names, how=signal.SIGTERM):
         """End the named nodes, or all, and return their exit codes."""
-        processes = [self.running.pop(name).process for name in names or list(self.running)]
-        for process in processes:
-            with suppress(ProcessLookupError):
-                process.send_signal(how)
-        with anyio.fail_after(HANG, shield=True):
-            for process in processes:
-                await process.wait()
-                await process.aclose()
-        return [process.returncode for process in processes]
+        return await _end([self.running.pop(name).process for name in names or list(self.running)], how)
 
     async def destroy(self, name):
         await self.stop(name, how=signal.SIGKILL)
@@ -111,8 +112,27 @@ class Group:
     async def leader(self):
         return await next(iter(self.running.values())).call("leader")
 
+    async def lead(self, name):
+        """Make a node the leader, and wait until all running nodes know that."""
+        if (leader := await self.leader()) != name:
+            await self[leader].call("hand_over", name)
+        for process in self.running.values():
+            await process.call("catch_up")
+            assert await process.call("leader") == name
+
     def log(self, name):
         return (self.root / f"{name}.log").read_text("utf-8")
+
+
+async def _end(processes, how):
+    for process in processes:
+        with suppress(ProcessLookupError):
+            process.send_signal(how)
+    with anyio.fail_after(HANG, shield=True):
+        for process in processes:
+            await process.wait()
+            await process.aclose()
+    return [process.returncode for process in processes]
 
 
 @asynccontextmanager
@@ -123,6 +143,7 @@ async def group(root, peers):
         try:
             yield nodes
         finally:
+            await _end([client.process for client in nodes.clients], signal.SIGKILL)
             await nodes.stop(how=signal.SIGKILL)
 
 
@@ -154,6 +175,9 @@ class Commands:
 
     async def leader(self):
         return (await self._node.raft.wait_leader(timeout=HANG)).key
+
+    async def catch_up(self):
+        await self._node.raft.read_index()
 
     async def hand_over(self, name):
         await self._node.raft.transfer_leadership(NodeId(name))
@@ -247,20 +271,30 @@ async def serve(
     hosts=None,
     has_store=False,
     has_till=False,
+    has_wallets=False,
+    security=None,
     database=None,
     snapshot_threshold=None,
+    **options,
 ):
-    """Run a node with an ``Account`` for each of ``types``, and the type ``Row`` if it has a ``database``."""
+    """Run a node with an ``Account`` for each of ``types``, and the type ``Row`` if it has a ``database``.
+
+    ``security`` has the arguments of ``node_security()``, and ``options`` further ones of the node.
+    """
     participants = {actor_type: Account() for actor_type in types}
     if database is not None:
         from support.postgres_bank import change
 
         participants["Row"] = PostgresParticipant(database, change)
-    options = {}
     if has_till:
         from support.upgrade_tills import Till
 
         options["actors"] = [Till]
+    if has_wallets:
+        from support.upgrade_wallets import Wallet, node_security
+
+        options["actors"] = [Wallet]
+        options["security"] = None if security is None else node_security(**security)
     if snapshot_threshold is not None:
         options["raft"] = replace(EmbeddedNode.DEFAULT_RAFT, snapshot_threshold=snapshot_threshold)
     store = KeyValueStore() if has_store else None
@@ -271,6 +305,14 @@ async def serve(
         tasks.cancel_scope.cancel()
 
 
+async def run_client(peers):
+    from support.upgrade_wallets import ClientCommands
+
+    async with anyio.create_task_group() as tasks:
+        await _run_commands(ClientCommands(peers), tasks)
+
+
 if __name__ == "__main__":
     OPTIONS = json.loads(sys.argv[1])
-    anyio.run(lambda: serve(**OPTIONS), backend=OPTIONS.pop("backend", "asyncio"))
+    PROGRAM = run_client if OPTIONS.pop("is_client", False) else serve
+    anyio.run(lambda: PROGRAM(**OPTIONS), backend=OPTIONS.pop("backend", "asyncio"))
