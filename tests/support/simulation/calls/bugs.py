@@ -16,7 +16,7 @@ _WITHOUT_LANE = """'' if messages and header.count(",") == 2 else header, trace"
 
 BUGS = {
     "a deposed leader answers a read": Bug(
-        ForwardIntake, "_release_unlogged", "held.confirmation.result is not None", "True", seed=5
+        ForwardIntake, "_release_unlogged", "held.confirmation.result is not None", "True"
     ),
     "a read shows a write that never commits": Bug(
         ForwardIntake,
@@ -25,15 +25,11 @@ BUGS = {
         "is_confirmed or held.log_index >",
         seed=3,
     ),
-    "a batch is applied twice after a lost response": Bug(
-        session, "invocations_in", "header, trace", _WITHOUT_LANE, seed=2
-    ),
+    "a batch is applied twice after a lost response": Bug(session, "invocations_in", "header, trace", _WITHOUT_LANE),
     "a retry runs again": Bug(executor, "_earlier_outcome", "if stored.sequence == lane.sequence:", "if False:"),
-    "a late first attempt runs": Bug(
-        executor, "_earlier_outcome", "if stored.sequence > lane.sequence", "if False", seed=4
-    ),
+    "a late first attempt runs": Bug(executor, "_earlier_outcome", "if stored.sequence > lane.sequence", "if False"),
     "a call that has committed is appended again in a later term": Bug(
-        ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None", seed=80
+        ForwardingCore, "_end_terms_before", "seen.get(identity_of(command))", "None"
     ),
     "a scan reads a replica that is behind": Bug(
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"

@@ -55,6 +55,8 @@ class ActorMember(Member):
 class Faults(GroupFaults):
     """The faults of a group, which spare the machines of the clients."""
 
+    _uninformed = None
+
     def _host(self):
         return self._random.choice(self._cluster.voters).host
 
@@ -73,6 +75,22 @@ class Faults(GroupFaults):
     def lose_responses(self, client):
         """Reset the connections of a client that has just sent calls."""
         self.world.after(self._random.uniform(0.002, 0.03), self.strike, partial(self.reset, client))
+
+    def hide_commit(self):
+        """Have a follower forward a call, and cut it off once the leader runs that, until the leader has changed."""
+        if (member := self.follower()) is not None:
+            self._uninformed = member.host
+            self._cluster.clients.start_simple(self._random.choice(KEYS), "append", member)
+            self.quiet_until = self.world.now + 1.5
+
+    def ambush(self, host):
+        victim, self._uninformed = self._uninformed, None
+        if victim is None or self._over:
+            super().ambush(host)
+            return
+        self.isolate(victim, 0.6)
+        self.world.after(0.1, self.hand_over)
+        self.world.after(0.5, self.reset, victim)  # or the response would still arrive
 
     def overtake(self):
         """Cut the leader off, write through its successor, and read on the old one: after a pause, or a lost write."""
@@ -150,9 +168,9 @@ class Cluster(group.Cluster):
                 self.clients.start_burst()
             if random.random() < 0.1:
                 self.clients.start_batch()
-            if random.random() < 0.05:
+            if random.random() < 0.08:
                 world.run(world.now + 1)
-                self.faults.overtake()
+                random.choice([self.faults.overtake, self.faults.overtake, self.faults.hide_commit])()
         self.faults.end()
         self.wrong_clock.correct()
         self.is_closed = True
