@@ -93,3 +93,18 @@ class LocalFirst(tuple[str, ...]):
     """Returns the current addresses of the other members, which replace all endpoints but the first."""
     is_outside: Callable[[], bool] | None = None
     """Returns whether the node is not a member, because it waits to be added or was removed."""
+
+    @classmethod
+    def of_node(
+        cls,
+        address: str,
+        member: OwnMember | None,
+        others: Callable[[], list[str]] | None,
+        is_outside: Callable[[], bool] | None,
+    ) -> LocalFirst:
+        """Return the endpoints of a running node's own client."""
+        endpoints = cls((address,))
+        endpoints.member = member
+        endpoints.others = others
+        endpoints.is_outside = is_outside
+        return endpoints

@@ -243,10 +243,7 @@ def etcd_arguments(config: NodeConfig, address: str, members: Members | None = N
             others = [other for name, other in config.peers.items() if name != config.node.name]
             endpoints = LocalFirst((address, *others))
         else:
-            endpoints = LocalFirst((address,))
-            endpoints.member = members.own
-            endpoints.others = members.other_addresses
-            endpoints.is_outside = members.is_outside
+            endpoints = LocalFirst.of_node(address, members.own, members.other_addresses, members.is_outside)
         if security is not None:
             tls, etcd = security.tls, replace(etcd, channel=security.introduced(config.node_id, etcd.channel))
     loaded = None if members is None else members.directory_tls
