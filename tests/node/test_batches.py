@@ -3,11 +3,13 @@
 from collections import Counter
 from contextvars import ContextVar
 from decimal import Decimal
+from enum import Enum
 from functools import partial
 
 import anyio
 import pytest
 
+from orbit_net._actors.replicated.calls import Calls
 from orbit_net._transports.streams import session
 from orbit_net.client import Channel
 from orbit_net.errors import OrbitError, OrbitTimeout, Overloaded, RpcError
@@ -139,6 +141,32 @@ async def test_calls_keep_their_order_while_the_group_has_no_leader(tmp_path):
         tasks.start_soon(partial(nodes.start, "b", wait=False))
         await together(*(partial(note, str(n)) for n in range(30)))
         assert (await node.actor(Wallet, "ann").read()).notes == sent
+
+
+async def test_calls_that_wait_for_a_leader_lose_their_patience_together(tmp_path, monkeypatch):
+    def begin(calls, call, since, wake):
+        starts.append(since)
+        return original(calls, call, since, wake)
+
+    starts, original = [], Calls.begin
+    async with wallets(tmp_path) as nodes, client_of(nodes, "a") as client, anyio.create_task_group() as tasks:
+        await client.actor(Wallet, "ann").read()
+        await nodes.stop("b", "c")
+        await until(lambda: nodes.nodes["a"].raft.get_leader() is None)
+        monkeypatch.setattr(Calls, "begin", begin)
+        for count, text in enumerate("xyz", 1):
+            tasks.start_soon(client.actor(Wallet, "ann").note, text)
+            await until(lambda count=count: len(starts) >= count)
+        assert len(set(starts[:3])) == 1
+        await nodes.start("b", wait=False)
+        assert (await client.actor(Wallet, "ann").read()).notes == ["x", "y", "z"]
+
+
+async def test_method_may_be_named_by_the_member_of_an_enum(tmp_path):
+    operation = Enum("Operation", {"ADD": "deposit"}, type=str)
+    async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
+        for total in "12":
+            assert await client.ref("Wallet", "ann").invoke(operation.ADD, 1) == total
 
 
 async def test_each_call_has_its_own_timeout_and_one_that_waits_delays_no_other(tmp_path, batches):

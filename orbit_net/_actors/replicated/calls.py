@@ -63,8 +63,8 @@ _EVALUATED: Final = Verdict.SUCCEEDED, Verdict.FAILED, Verdict.REPEATED
 _HELD: Final = "a reminder of an actor that it needs is still running"
 _CYCLE: Final = "deadlock: the call needs an actor whose reminder is waiting for this one"
 _BLOCKING: Final = (
-    "the call was not run, and is not sent again: two Raft leaders have stopped responding while they had it. Its "
-    "method, or that of a concurrent call, may block the event loop: see their logs"
+    "nothing was saved, and the call is not sent again: two Raft leaders have stopped responding while they had it. "
+    "Its method, or that of a concurrent call, may block the event loop: see their logs"
 )
 
 
@@ -162,8 +162,11 @@ class Calls:
         self._large_results = LargeResults()
         view.node.system.large_entry_listeners.append(self._large_results.note)
 
-    def begin(self, call: Call, now: float, wake: Callable[[], None] | None = None) -> PendingRequest | None:
-        """Give a call its place in the order. Submit it if it need not wait, and return that attempt."""
+    def begin(self, call: Call, since: float, wake: Callable[[], None] | None = None) -> PendingRequest | None:
+        """Give a call its place in the order. Submit it if it need not wait, and return that attempt.
+
+        Its patience counts from the time ``since``.
+        """
         reference = call.reference
         call.number = next(self._numbers)
         # A reminder's call and a re-entrant one must not wait behind others, which may be waiting for that reminder.
@@ -179,7 +182,7 @@ class Calls:
         if not self._was_usable or _may_be_too_long(reference, field):
             return None
         try:
-            return self._start(call, field, False, min(call.deadline, now + call.patience), wake)
+            return self._start(call, field, False, min(call.deadline, since + call.patience), wake)
         except (Overloaded, RaftError):  # resume() meets the same obstacle, and reports it
             return None
 

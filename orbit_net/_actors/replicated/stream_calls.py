@@ -81,8 +81,8 @@ class StreamCalls:
         self._work = LoneSignal(backend.new_wakeup)
         self._is_running = False
         self._arrived: deque[tuple[Invocation, Received]] = deque()
-        self._submitted: dict[_StreamCall, None] = {}
-        """The calls whose first attempts are with the group, as an ordered set."""
+        self._submitted: dict[_StreamCall, float] = {}
+        """The calls whose first attempts are with the group, and when each began."""
         self._woken: deque[_StreamCall] = deque()
         self._unstarted: deque[_StreamCall] = deque()
         """The calls whose own tasks have not started yet."""
@@ -127,11 +127,14 @@ class StreamCalls:
         call.received = received
         call.report = report
         call.on_wake = self._note_wake
-        self._submitted[call] = None
+        self._submitted[call] = now
+        # While the group stalls, the calls lose their patience together, and the client retries them in their order.
+        # Otherwise a later one could still be waiting when a leader appears, and overtake the retry of an earlier one.
+        since = next(iter(self._submitted.values()))
         if report is None:
-            attempt = self._calls.begin(call, now, call.wake)
+            attempt = self._calls.begin(call, since, call.wake)
         else:
-            attempt = report.context.run(self._calls.begin, call, now, call.wake)
+            attempt = report.context.run(self._calls.begin, call, since, call.wake)
         if attempt is None:
             del self._submitted[call]
             self._resume_soon(call)
