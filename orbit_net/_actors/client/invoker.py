@@ -136,7 +136,8 @@ class Invoker:
 
     def close(self) -> None:
         """Fail the invocations that wait for a local actor. Does not wait."""
-        for pending in [*self._local_pending, *self._alone.values()]:
+        alone = [pending for pending in self._alone.values() if isinstance(pending, LocalInvocation)]
+        for pending in [*self._local_pending, *alone]:
             pending.undelivered(ConnectionLost("the node has stopped"))
 
     def release_lines(self, node: NodeId) -> None:

@@ -72,10 +72,9 @@ class BatchWriter:
         key_text = "s" + key.key if type(key) is StringKey else _key_text(key)
         header = invocation.header if isinstance(invocation, DurableInvocation) else ""
         context = write_json(invocation.context) if invocation.context else ""
-        row = (
-            f"{message.message_id}\0{pending.timeout_ms(now)}\0{reference.addressable_type}\0{key_text}\0"
-            f"{invocation.method}\0{invocation.arguments}\0{header}\0{context}"
-        )
+        head = f"{message.message_id}\0{pending.timeout_ms(now)}\0{reference.addressable_type}"
+        # Not formatted: the member of a ``(str, Enum)`` would become its name.
+        row = _SEPARATOR.join((head, key_text, invocation.method, invocation.arguments, header, context))
         size = _size_of(row, _CALL_FIELDS)
         if size > _MAX_ROW:
             return False
@@ -160,7 +159,7 @@ def batch_of_results(responses: Iterable[tuple[WireMessage, int]]) -> tuple[Wire
             break
         if rows and response.source is not source and response.source != source:
             break
-        row = f"{response.message_id}\0{result.value}"
+        row = f"{response.message_id}\0" + result.value
         row_size = _size_of(row, 2)
         if row_size > _MAX_ROW:
             break

@@ -67,6 +67,7 @@ _log = logging.getLogger("orbit_net.messaging")
 
 _new_message: Final = builder(Message)
 
+_NO_ROOM: Final = "the link is full, or the stream for the caller's credential has not opened yet"
 _SHARED_INTERCEPTORS: Final = (
     "Interceptors run for a stream that callers share, without their context variables: "
     "supply a caller's credentials with BearerToken(function) or CallCredentials(function)"
@@ -309,6 +310,7 @@ class Link(Openable):
 
     def _note_open(self) -> None:
         self._open = True
+        self._reason = ""
         self.connections += 1
 
     def _channel_settings(self) -> ChannelSettings:
@@ -421,7 +423,7 @@ class Link(Openable):
         if isinstance(pending.error, OrbitTimeout) and (queued or not pending.submitted):
             pending.reached = False
             sent = "sent again" if pending.repeated else "sent"
-            wait = "the link is full" if self._open else f"still connecting to {self._name}"
+            wait = _NO_ROOM if self._open else f"still connecting to {self._name}"
             pending.error = OrbitTimeout(
                 f"timed out before the invocation was {sent}; the last error: {self._reason or wait}"
             )

@@ -102,14 +102,14 @@ def key_of(value: Key | str | int | UUID | None) -> Key:
             return StringKey(value)
         # bool is a subclass of int
         case bool():
-            raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, a UUID, None or a Key")
+            raise ConfigurationError(f"the actor key is {value!r}; it must be text, an integer, a UUID, None or a Key")
         case int():
             return Int64Key(int.__int__(value))
         case StringKey() | Int32Key() | Int64Key() | NoKey():
             return value
         case UUID():
             return StringKey(str(value))
-    raise ConfigurationError(f"the actor key is {value!r}; it must be text, a number, a UUID, None or a Key")
+    raise ConfigurationError(f"the actor key is {value!r}; it must be text, an integer, a UUID, None or a Key")
 
 
 def key_from_text(text: str) -> Key:

@@ -211,10 +211,10 @@ class ForwardIntake:
     def _release_unlogged(self) -> None:
         core = self._driver.core
         for key, held in list(self._held_back.items()):
-            if held.term != core.term:
+            is_confirmed = held.confirmation.result is not None
+            if held.term != core.term or (held.confirmation.done and not is_confirmed):
                 del self._held_back[key]
                 continue
-            is_confirmed = held.confirmation.result is not None
             if is_confirmed and held.log_index <= core.log.commit:
                 del self._held_back[key]
                 self._responses[key] = held.response
