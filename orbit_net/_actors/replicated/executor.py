@@ -95,7 +95,8 @@ class CallExecutor:
         self._quarantine = Quarantine()
         self._history_rows = {RECORD + record_of(name): name for name in engine.classes}
         self._histories: dict[str, str | None] = dict.fromkeys(self._history_rows)
-        self._followed: Read | None = None
+        self._entry: Read | None = None
+        self._entry_time = 0
         self._is_started = False
 
     def routes(self) -> Routes:
@@ -115,8 +116,8 @@ class CallExecutor:
     def _call(self, call: CallRequest, read: Read) -> Evaluation:
         if not self._is_started:
             return Evaluation(False)
-        if read is not self._followed:
-            self._follow_histories(read)
+        if read is not self._entry:
+            self._begin_entry(read)
         lane = None
         if call.lane is not None:
             lane = Lane(*call.lane)
@@ -155,7 +156,7 @@ class CallExecutor:
             return Evaluation(uses_key and not lane.is_derived, encode_outcome(outcome))
         if lane.is_retry and isinstance(outcome, Failed) and outcome.platform == PLATFORM:
             outcome = outcome._replace(platform=SETTLED)  # tells the proxy that no earlier attempt has applied either
-        stored = LaneRow(lane.sequence, self._key_time(), encode_outcome(_kept(outcome)))
+        stored = LaneRow(lane.sequence, self._entry_time, encode_outcome(_kept(outcome)))
         writes[lane.row] = write_unicode_json(stored, may_be_deep=False)
         return Evaluation(uses_key, encode_outcome(outcome), writes)
 
@@ -191,8 +192,8 @@ class CallExecutor:
     def _remind(self, request: RemindRequest, read: Read) -> Evaluation:
         if not self._is_started:
             return Evaluation(False)
-        if read is not self._followed:
-            self._follow_histories(read)
+        if read is not self._entry:
+            self._begin_entry(read)
         engine = self._engine
         reference = reference_of(request.actor)
         actor_class = engine.classes.get(reference.addressable_type)
@@ -224,12 +225,12 @@ class CallExecutor:
 
     # --- for both --------------------------------------------------------------------------------
 
-    def _follow_histories(self, read: Read) -> None:
-        """Learn of the fields that another voter's newer classes have added.
-
-        Once for each entry is enough: that voter writes no state with them before its history has committed.
-        """
-        self._followed = read
+    def _begin_entry(self, read: Read) -> None:
+        """Do what the requests of one entry need only once."""
+        self._entry = read
+        self._entry_time = self._key_time()
+        # Learn of the fields that another voter's newer classes have added. It writes no state with them before its
+        # history has committed, and so none in the entry that has that history.
         for row, name in self._history_rows.items():
             text = read(row)
             if text != self._histories[row]:

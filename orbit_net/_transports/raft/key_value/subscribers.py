@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakSet, WeakValueDictionary
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
+
+
+_FEW: Final = 8
 
 
 class Subscriber(Protocol):
@@ -44,8 +47,9 @@ class Subscribers:
 
     def publish(self, keys: Iterable[str]) -> None:
         """Pass each key to its subscribers."""
-        if not (self._by_key or self._by_prefix):
-            return
+        if not self._by_key and len(self._by_prefix) <= _FEW:  # hot path: most keys then have no subscriber
+            prefixes = tuple(self._by_prefix)
+            keys = [key for key in keys if key.startswith(prefixes)]
         by_prefix: defaultdict[str, dict[str, None]] = defaultdict(dict)
         for key in keys:
             for subscriber in self._by_key.get(key, ()):
