@@ -45,5 +45,8 @@ async def test_each_fault_of_a_cluster_fires_exactly_its_alerts(kind, tmp_path, 
         await fires("OrbitRaftVoterMissing")
         await nodes.stop(second)
         # Without its directory, an OrbitNode cannot tell a stopped peer from one that it cannot reach.
-        of_peers = "OrbitRaftVoterMissing" if nodes.is_embedded else "OrbitNodeCannotReachPeers"
-        await fires("OrbitNoNodeServes", "OrbitRaftNoLeader", "OrbitRaftNodeAlone", of_peers)
+        # The key space is also its state store.
+        own = (
+            ["OrbitRaftVoterMissing"] if nodes.is_embedded else ["OrbitNodeCannotReachPeers", "OrbitStateStoreFailing"]
+        )
+        await fires("OrbitNoNodeServes", "OrbitRaftNoLeader", "OrbitRaftNodeAlone", *own)

@@ -10,7 +10,7 @@ from statistics import fmean
 
 import pytest
 
-from orbit_net import _actors, _transports
+from orbit_net import _actors, _orbit_node, _transports
 from orbit_net._orbit_node.keyspace import server
 from orbit_net._orbit_node.keyspace.server import Retention
 from orbit_net.actors import Actor
@@ -24,7 +24,7 @@ CALLS = 100
 """Per measurement, so that each follows several compactions."""
 CYCLE = HISTORY // 3
 """Calls that span a compaction and a snapshot. Memory rises and falls with those, so the mean counts."""
-CLUSTER_LAYER = tuple(str(Path(package.__file__).parent) for package in (_actors, _transports))
+CLUSTER_LAYER = tuple(str(Path(package.__file__).parent) for package in (_actors, _orbit_node, _transports))
 
 
 @dataclass

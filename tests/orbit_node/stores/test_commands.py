@@ -84,7 +84,7 @@ async def test_manual_state_edit_is_forwarded_by_a_node_that_lacks_the_actor_cla
         async with anyio.create_task_group() as tasks:
             for _ in range(4):
                 tasks.start_soon(deposit)
-            await run(a, "state put", "Wallet/ann", f"@{file}")
+            await run(a, "state put", "Wallet/ann", f"@{file}", "--force")
         later = sorted(one for one in balances if one > 1_000_000)
         assert later == list(range(1_000_001, 1_000_001 + len(later)))
         assert "has repaired Wallet/ann (put the state)" in caplog.text
