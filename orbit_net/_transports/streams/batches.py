@@ -23,7 +23,7 @@ from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._transports.common.model.convert import MAX_NAME
 from orbit_net._transports.common.model.key import MAX_KEY
 from orbit_net._transports.common.model.message import DurableInvocation, context_of, new_durable_invocation
-from orbit_net._transports.common.model.reference import new_reference, new_string_key
+from orbit_net._transports.common.model.reference import reference_for
 from orbit_net._transports.streams.wire_message import WireMessage
 from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import Int32Key, Int64Key, Invocation, InvocationValue, NodeId, NoKey, StringKey
@@ -43,8 +43,6 @@ MAX_CALLS: Final = 4_096
 _SEPARATOR: Final = "\0"
 _CALL_FIELDS: Final = 8
 _MAX_ID: Final = 2**63 - 1
-_CACHED_NAME: Final = 128
-"""Characters of a type and a key up to which their reference is cached."""
 
 
 class BatchWriter:
@@ -113,9 +111,8 @@ def invocations_in(batch: str, source: NodeId | None) -> list[WireMessage]:
     messages = []
     try:
         for number, timeout, actor_type, key, method, arguments, header, context in rows:
-            named = _reference if len(actor_type) + len(key) <= _CACHED_NAME else _reference.__wrapped__
             trace = _context_in(context) if context else ()
-            invocation = new_durable_invocation(named(actor_type, key), method, arguments, header, trace)
+            invocation = new_durable_invocation(_reference(actor_type, key), method, arguments, header, trace)
             message_id = int(number)
             timeout_ms = int(timeout)
             if not (0 < message_id <= _MAX_ID and 0 < timeout_ms <= _MAX_ID):
@@ -126,7 +123,6 @@ def invocations_in(batch: str, source: NodeId | None) -> list[WireMessage]:
     return messages
 
 
-@lru_cache(4_096)
 def _reference(actor_type: str, key: str) -> AddressableReference:
     form = key[:1]
     text = key[1:]
@@ -134,13 +130,13 @@ def _reference(actor_type: str, key: str) -> AddressableReference:
         raise ValueError("the type or the key has an invalid length")
     match form:
         case "s":
-            return new_reference(actor_type, new_string_key(text))
+            return reference_for(actor_type, text)
         case "l":
-            return new_reference(actor_type, Int64Key(int(text)))
+            return reference_for(actor_type, Int64Key(int(text)))
         case "i":
-            return new_reference(actor_type, Int32Key(int(text)))
+            return reference_for(actor_type, Int32Key(int(text)))
         case "n":
-            return new_reference(actor_type, NoKey())
+            return reference_for(actor_type, None)
     raise ValueError("the key has an unknown form")
 
 
