@@ -14,6 +14,7 @@ from orbit_net._transports.streams.settings import LinkSettings
 if TYPE_CHECKING:
     from orbit_net._actors.classes.actor import Actor, transactional
     from orbit_net._actors.classes.current_reminder import CurrentReminder
+    from orbit_net._actors.classes.records.fields import index
     from orbit_net._orbit_node.actor_node import ActorNode
     from orbit_net._orbit_node.hosting.actor_server import ActorServer
     from orbit_net._orbit_node.settings import ActorSettings
@@ -23,6 +24,7 @@ else:
         {
             "orbit_net._actors.classes.actor": ["Actor", "transactional"],
             "orbit_net._actors.classes.current_reminder": ["CurrentReminder"],
+            "orbit_net._actors.classes.records.fields": ["index"],
             "orbit_net._orbit_node.actor_node": ["ActorNode"],
             "orbit_net._orbit_node.hosting.actor_server": ["ActorServer"],
             "orbit_net._orbit_node.settings": ["ActorSettings"],
@@ -46,6 +48,7 @@ __all__ = [
     "current_invocation",
     "current_message",
     "idempotent",
+    "index",
     "reentrant",
     "stored_as",
     "transactional",

@@ -6,16 +6,18 @@ import json
 import logging
 import re
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+import anyio
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
+from orbit_net._actors.client.pages import HeldPages
 from orbit_net._actors.state.ids import actor_of, id_of
 from orbit_net._actors.state.listing import MAX_PAGE, list_actors
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.strict_json import read_json
-from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.errors import ConfigurationError, DecodeError, Overloaded, RaftError, StorageError
 from orbit_net.proto.orbit.node import (
     AcceptSchemaRequest,
     AcceptSchemaResponse,
@@ -33,23 +35,30 @@ from orbit_net.proto.orbit.node import (
     ReadStatesResponse,
     RepairStateRequest,
     RepairStateResponse,
+    StateRow,
 )
 from orbit_net.proto.orbit.node.services import StateServiceBase
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 
+    from orbit_net._actors.classes.records.queries import Query
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
+    from orbit_net._actors.client.pages import Pages, StateSource
     from orbit_net._actors.state.listing import Listed
     from orbit_net._actors.state.store import Record, StateStore
     from orbit_net.model import AddressableReference, NodeId
+
+Result = TypeVar("Result")
 
 _log: Final = logging.getLogger("orbit_net.node")
 
 _PAGE_BYTES: Final = 1_024 * 1_024
 """Bytes of records after which a page of failing reminders ends. With one more, it fits the limit of a message."""
+_KEEPALIVE: Final = 6.0
+"""Seconds between the empty pages of a query that waits or runs. A member without a leader fails before the first."""
 _TOKEN: Final = re.compile(r"([0-9]{1,18})(f?u?):([!-~]+|[!-~]*\x7f)")
 
 
@@ -62,6 +71,9 @@ class StateKeeper(Protocol):
 
     def store(self) -> StateStore:
         """Return the actors' records."""
+
+    def states(self) -> StateSource:
+        """Return what runs queries on them."""
 
     async def is_unused(self) -> bool:
         """Return whether there is no store yet, and a read must not create one."""
@@ -205,10 +217,53 @@ class StateService(StateServiceBase):
         return AcceptSchemaResponse()
 
     async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
-        """Refuse, because a store has no instants."""
-        self._check_operator()
-        raise GRPCError(Status.UNIMPLEMENTED, "an OrbitNode has no scan() or watch(): use keys(), and call the actors")
-        yield  # type: ignore[unreachable]
+        """Send the pages of a query or a watch. For a query that this node cannot run, send a plain scan."""
+        self._check_reader()
+        name = _type(request.type)
+        from orbit_net._actors.classes.records.queries import Query  # noqa: PLC0415 - see the class
+
+        query = None
+        if not request.watch:
+            query = Query.received(name, request.prefix, request.query, self._keeper.classes().get(name))
+        is_filtered = query is not None
+        query = query or Query(name, request.prefix)
+        idle = ReadStatesResponse(is_filtered=is_filtered)
+        try:
+            if request.watch:
+                source = await self._watch(query)
+            elif await self._has_nothing(name):
+                source = HeldPages([], [])
+            elif request.count and is_filtered:
+                count = await _keeping_alive(idle, self._keeper.states().count, query)
+                yield ReadStatesResponse(is_filtered=True, is_current=True, count=count)
+                return
+            else:
+                source = await _keeping_alive(idle, self._keeper.states().scan, query)
+            while True:
+                rows, is_current = await source.next_page()
+                sent = [StateRow(id=actor, record=text or "") for actor, text in rows]
+                yield ReadStatesResponse(rows=sent, is_current=is_current, is_filtered=is_filtered)
+                if is_current and not request.watch:
+                    return
+        except DecodeError as error:
+            yield ReadStatesResponse(is_filtered=True, unreadable=str(error).encode(errors="replace").decode())
+        except (StorageError, RaftError) as error:
+            raise GRPCError(Status.UNAVAILABLE, str(error)) from error
+        except Overloaded as error:
+            raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from error
+        except ConfigurationError as error:
+            raise GRPCError(Status.NOT_FOUND, str(error)) from error
+
+    async def _watch(self, query: Query) -> Pages:
+        raise GRPCError(Status.UNIMPLEMENTED, "an OrbitNode has no watch(), since its store reports no changes")
+
+    async def _has_nothing(self, actor_type: str) -> bool:
+        """Return whether there is no store yet. Raises if no node hosts the type either."""
+        if not await self._keeper.is_unused():
+            return False
+        if not self._keeper.is_hosted(actor_type):
+            raise GRPCError(Status.NOT_FOUND, f"the type {actor_type!r:.200} is unknown: check its spelling")
+        return True
 
     async def _deployed(self, store: StateStore, name: str) -> str:
         """Return the facts for a check in the command, since only that can run the new upgrade steps."""
@@ -284,6 +339,28 @@ class StateService(StateServiceBase):
         except GRPCError as error:
             return error.message or error.status.name
         return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
+
+
+async def _keeping_alive(idle: ReadStatesResponse, run: Callable[[Query], Awaitable[Result]], query: Query) -> Result:
+    """Run a query, and meanwhile send ``idle`` now and then, so that the client does not take the node for lost."""
+    call = current_call()
+    finished = anyio.Event()
+
+    async def send() -> None:
+        while not finished.is_set():
+            with anyio.move_on_after(_KEEPALIVE) as waiting:
+                await finished.wait()
+            if waiting.cancelled_caught:
+                await call.send_message(idle)
+
+    try:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(send)
+            result = await run(query)
+            finished.set()
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return result
 
 
 def _listed(one: Listed) -> ListedActor:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
-from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._actors.client.reads import StateReads, watch_query
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -22,7 +22,7 @@ Actor = TypeVar("Actor")
 State = TypeVar("State")
 
 
-class ActorAccess(Openable):
+class ActorAccess(StateReads):
     """The part of a node that calls and reads the actors of its Raft group."""
 
     @abstractmethod
@@ -64,34 +64,38 @@ class ActorAccess(Openable):
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ActorNode.keys`."""
         return self._open_states().key_iterator(actor_type, prefix)
 
-    @overload
-    def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
-
-    @overload
-    def scan(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
-
-    def scan(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
-        """Iterate over ``(key, state)`` for the stored actors of a type, in the order of :meth:`keys`.
-
-        All states are those of one instant, after every call that returned before the iteration began. It holds up no
-        call, and need not be closed. For the name of a class or of a replicated participant, the states are JSON.
-        Iterating raises :class:`StorageError` without a leader.
-        """
-        return self._open_states().scan_iterator(actor_type, prefix)
+    def _state_source(self) -> GroupStates:
+        return self._open_states()
 
     @overload
     def watch(
-        self, actor_type: type[Stateful[State]], *, prefix: str = ""
+        self,
+        actor_type: type[Stateful[State]],
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
     ) -> AsyncIterator[tuple[Any, State | None]]: ...
 
     @overload
-    def watch(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+    def watch(
+        self, actor_type: str, *, prefix: str = "", key: Key | str | int | UUID | None = None, initial: bool = True
+    ) -> AsyncIterator[tuple[Any, Any]]: ...
 
-    def watch(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+    def watch(
+        self,
+        actor_type: type | str,
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
+    ) -> AsyncIterator[tuple[Any, Any]]:
         """Iterate over ``(key, state)`` for the stored actors of a type, and then for each change.
 
         The state is None after a deletion. A slow reader skips states, but always gets an actor's last one. The changes
         of one transaction arrive one by one. It waits while the node has no leader, and raises once the node has
         stopped. A cancelled wait loses no change, and the iterator need not be closed.
+
+        ``key`` selects one actor. With ``initial=False`` it yields only the changes after the iteration has started.
         """
-        return self._open_states().watch_iterator(actor_type, prefix)
+        return self._open_states().watch_iterator(watch_query(actor_type, prefix, key), initial=initial)

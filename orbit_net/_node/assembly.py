@@ -156,7 +156,7 @@ class _Components:
             return None
         from orbit_net._actors.replicated.states import GroupStates  # noqa: PLC0415 - see the module
 
-        classes = () if self._classes is None else self._classes.by_name
+        classes = {} if self._classes is None else self._classes.by_name
         replicated = None if self._replication is None else self._replication.actors
         return GroupStates(self.group.node, self.group.system, classes, replicated)
 

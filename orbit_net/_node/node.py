@@ -82,7 +82,7 @@ class EmbeddedNode(ActorAccess):
         anonymous: Whether clients without any credentials reach ``security.authorize``. A node with that function needs
             this argument, unless it has ``authenticate`` or requires client certificates.
         insecure: Lets a node without ``security`` listen beyond loopback, where any host can then act as a node.
-        may_read: With ``security``, returns whether the client of a gRPC call may list, scan and watch all states.
+        may_read: With ``security``, returns whether the client of a gRPC call may list, query and watch all states.
             Operators and the holders of the cluster's secret always may.
         listen: Where to listen, if not on the node's address in ``peers``.
         replaces: The ID from the error about a new or older folder, or several with commas. It accepts the loss of what

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.client.invoker import Invoker
+from orbit_net._actors.client.reads import StateReads
 from orbit_net._actors.state.listing import KeyIterator, list_ids
 from orbit_net._actors.state.store import check_store
 from orbit_net._base.aio.closing import run_close
@@ -22,6 +23,7 @@ from orbit_net._orbit_node.routing.deadlock import DeadlockDetector
 from orbit_net._orbit_node.routing.handover import Handover
 from orbit_net._orbit_node.routing.invocation_router import InvocationRouter
 from orbit_net._orbit_node.routing.node_service import NodeService
+from orbit_net._orbit_node.stores.queries import StoreStates
 from orbit_net._rpc.client.channel_factory import ChannelFactory
 from orbit_net._transports.common.directory.lookup import Lookup
 from orbit_net._transports.streams.inbound_request import Received
@@ -66,6 +68,8 @@ class ActorParts:
     """Closes the link to a peer as if that had failed."""
     channels: ChannelFactory
     """Makes channels to peers, with the credentials that the node has loaded."""
+    states: Callable[[], StoreStates]
+    """Returns what runs queries on the store."""
     registry: Registry | None = None
     checks_schemas: bool = True
 
@@ -81,7 +85,7 @@ class ActorParts:
 
 
 @set_module("orbit_net.actors")
-class ActorNode(Caller):
+class ActorNode(Caller, StateReads):
     """Hosts actors, and invokes actors on any node of the cluster.
 
     Serve :attr:`service` with a :class:`~orbit_net.server.Server` so that other nodes can reach this one. Use it with
@@ -172,7 +176,10 @@ class ActorNode(Caller):
         self._invoker = Invoker(
             node_id, lookup, self._links, self.settings, self._random, self._router.deliver_local, self._deadlocks
         )
-        self._parts = ActorParts(self._router, local, self._new_registry, self._service, self._abandon_link, channels)
+        self._parts = ActorParts(
+            self._router, local, self._new_registry, self._service, self._abandon_link, channels, self._state_source
+        )
+        self._states: StoreStates | None = None
         # A cycle: the registry and the invoker deliver to the local actors.
         local.host_typed = lambda *given: self._parts.durable().register(*given)
         local.reentrant = self._invoker.reentrant
@@ -241,6 +248,19 @@ class ActorNode(Caller):
             raise ConfigurationError(f"cannot list actors: the node {self.node_id} has no state store")
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
         return KeyIterator(partial(list_ids, self.store), name, prefix)
+
+    def _state_source(self) -> StoreStates:
+        self._check_loop("a node")
+        if self.store is None:
+            raise ConfigurationError(f"cannot read states: the node {self.node_id} has no state store")
+        if self._states is None or self._states.store is not self.store:
+            self._states = StoreStates(self.store, self._is_hosted)
+        return self._states
+
+    def _is_hosted(self, actor_type: str) -> bool:
+        if actor_type in self.actors.addressable_types:
+            return self._class_named(actor_type) is not None  # a plain class stores nothing
+        return any(actor_type in node.capabilities.addressable_types for node in self._lookup.nodes())
 
     # --- lifecycle -------------------------------------------------------------------------------
 

@@ -63,7 +63,7 @@ _SECTIONS = {
     "directory": {_MAIN: "StaticNodeResolver EtcdNodeResolver Etcd*", "Placement": "Placement by_tags choose"},
     "actors": {
         _MAIN: "Actor connect ClusterClient ActorProxy ActorRef current_invocation CurrentInvocation CurrentReminder",
-        "Decorators": "transactional idempotent reentrant stored_as",
+        "Decorators": "transactional idempotent reentrant index stored_as",
         "Hosting": "ActorNode ActorSettings ActorServer Invoke",
         "Links between nodes": "Link* OrbitConnectionService current_message",
     },

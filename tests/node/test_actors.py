@@ -82,7 +82,7 @@ async def test_watch_of_a_client_continues_through_the_stop_of_each_node_and_rep
             await nodes.start(name)
 
 
-async def test_scan_of_a_client_raises_if_its_node_is_lost_and_an_orbit_node_has_none(tmp_path):
+async def test_scan_of_a_client_raises_if_its_node_is_lost_and_an_orbit_node_has_no_watch(tmp_path):
     async with wallets(tmp_path, "a") as nodes, client_of(nodes) as client:
         for number in range(60):
             await client.actor(Wallet, number).note("x" * 400_000)
@@ -93,9 +93,10 @@ async def test_scan_of_a_client_raises_if_its_node_is_lost_and_an_orbit_node_has
             _ = [row async for row in rows]
     config = NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0", "data": str(tmp_path / "o")})
     async with OrbitNode(config) as node, connect(node.address) as client:
-        for read in (client.scan, client.watch):
-            with pytest.raises(RpcError, match="an OrbitNode has no scan"):
-                await anext(read(Wallet))
+        with pytest.raises(RpcError, match="an OrbitNode has no watch"):
+            await anext(client.watch(Wallet))
+        with pytest.raises(RpcError, match="the type 'Wallet' is unknown"):
+            await anext(client.scan(Wallet))
 
 
 async def verify(token):

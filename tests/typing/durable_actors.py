@@ -42,5 +42,10 @@ async def call_a_group(actors: EmbeddedNode | ClusterClient) -> None:
     await actors.actor(Wallet, "ann").cpy("bob")  # type: ignore[attr-defined]
     async for _, purse in actors.scan(Wallet):
         assert_type(purse, Purse)
-    async for _, changed in actors.watch(Wallet):
+    async for _, purse in actors.scan(Wallet, where={"balance": 1}, order_by="balance", reverse=True, limit=20):
+        assert_type(purse, Purse)
+    actors.scan(Wallet, limt=20)  # type: ignore[call-overload]
+    assert_type(await actors.get(Wallet, "ann"), Purse | None)
+    assert_type(await actors.count(Wallet, where={"balance": 1}), int)
+    async for _, changed in actors.watch(Wallet, key="ann", initial=False):
         assert_type(changed, Purse | None)

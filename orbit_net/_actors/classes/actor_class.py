@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from orbit_net._actors.actor_type import ActorType, marks_of
 from orbit_net._actors.classes.actor import Actor
 from orbit_net._actors.classes.definition import ActorDefinition
+from orbit_net._actors.classes.records.fields import indexes_of
 from orbit_net._transports.common.model.message import RELEASE, REMIND, REPAIR
 
 if TYPE_CHECKING:
@@ -29,5 +30,6 @@ class ActorClass(ActorType):
         self.idempotent = marks_of(actor_class).idempotent
         self.invocable |= {RELEASE, REMIND, REPAIR}
         self.definition = copy(ActorDefinition.of(actor_class))  # with the gaps of this node's store
+        self.indexes = indexes_of(actor_class)
         methods = [self.definition.method(method) for method in self._methods]  # raises for an unsupported annotation
         self.with_decimals = {method.name for method in methods if method.has_decimals}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast, overload
 
 from orbit_net._actors.client import cluster_client
 from orbit_net._base.public import set_module
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._actors.classes.actor import Actor
+    from orbit_net._actors.client.reads import Filters, ScanOptions
     from orbit_net._actors.state.listing import KeyIterator
     from orbit_net._base.validation import Timeout
     from orbit_net._transports.streams.settings import LinkSettings
@@ -104,26 +105,53 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
         return self._kept_open(chain.from_iterable(iter(partial(thread.run, keys.next_page), [])))
 
     @overload
-    def scan(self, actor_type: type[Actor[State]], *, prefix: str = "") -> Iterator[tuple[Any, State]]: ...
+    def get(self, actor_type: type[Actor[State]], key: Key | str | int | UUID | None = None) -> State | None: ...
 
     @overload
-    def scan(self, actor_type: str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]: ...
+    def get(self, actor_type: str, key: Key | str | int | UUID | None = None) -> Any: ...
 
-    def scan(self, actor_type: Any, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+    def get(self, actor_type: Any, key: Key | str | int | UUID | None = None) -> Any:
+        """Return the state of one actor, or None if it is not stored."""
+        thread, client = self._bound.on_loop()
+        return thread.run(partial(client.get, actor_type, key))
+
+    @overload
+    def scan(self, actor_type: type[Actor[State]], **options: Unpack[ScanOptions]) -> Iterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, **options: Unpack[ScanOptions]) -> Iterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: Any, **options: Unpack[ScanOptions]) -> Iterator[tuple[Any, Any]]:
         """Iterate over a type's keys and states at one instant; see :meth:`orbit_net.actors.ClusterClient.scan`."""
         thread, client = self._bound.on_loop()
-        return self._kept_open(_states(thread.run, client.scan(actor_type, prefix=prefix)))
+        return self._kept_open(_states(thread.run, client.scan(actor_type, **options)))
+
+    def count(self, actor_type: type | str, **filters: Unpack[Filters]) -> int:
+        """Return the number of actors that a scan would yield; see :meth:`orbit_net.actors.ClusterClient.count`."""
+        thread, client = self._bound.on_loop()
+        return thread.run(partial(client.count, actor_type, **filters))
 
     @overload
-    def watch(self, actor_type: type[Actor[State]], *, prefix: str = "") -> Iterator[tuple[Any, State | None]]: ...
+    def watch(
+        self,
+        actor_type: type[Actor[State]],
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
+    ) -> Iterator[tuple[Any, State | None]]: ...
 
     @overload
-    def watch(self, actor_type: str, *, prefix: str = "") -> Iterator[tuple[Any, Any]]: ...
+    def watch(
+        self, actor_type: str, *, prefix: str = "", key: Key | str | int | UUID | None = None, initial: bool = True
+    ) -> Iterator[tuple[Any, Any]]: ...
 
-    def watch(self, actor_type: Any, *, prefix: str = "") -> Iterator[tuple[Any, Any]]:
+    def watch(
+        self, actor_type: Any, *, prefix: str = "", key: Key | str | int | UUID | None = None, initial: bool = True
+    ) -> Iterator[tuple[Any, Any]]:
         """Iterate over the states of a type and their changes; see :meth:`orbit_net.actors.ClusterClient.watch`."""
         thread, client = self._bound.on_loop()
-        return self._kept_open(_states(thread.run, client.watch(actor_type, prefix=prefix)))
+        return self._kept_open(_states(thread.run, client.watch(actor_type, prefix=prefix, key=key, initial=initial)))
 
     def _kept_open(self, items: Iterator[T]) -> Iterator[T]:
         """Return an iterator that refers to this client, which closes when nothing does."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from contextvars import Context
 from dataclasses import replace
-from functools import partial
 from random import Random
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, overload
@@ -24,11 +23,12 @@ import anyio
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.caller import Caller
 from orbit_net._actors.client.invoker import Invoker
+from orbit_net._actors.client.reads import StateReads, watch_query
 from orbit_net._actors.client.remote_states import MAX_CONNECTIONS, RemoteStates
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
+from orbit_net._base.aio.lifecycle import close_in_turn, opening
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
@@ -311,7 +311,7 @@ class _ClientCaller(Caller):
 
 
 @set_module("orbit_net.actors")
-class ClusterClient(Openable):
+class ClusterClient(StateReads):
     """A client of a cluster's actors. Get one from :func:`connect`, and use it with ``async with``."""
 
     def __init__(self, targets: str | Sequence[str], **options: Any) -> None:
@@ -363,34 +363,38 @@ class ClusterClient(Openable):
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
         return KeyIterator(self._node.list_ids, name, prefix)
 
-    @overload
-    def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
-
-    @overload
-    def scan(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
-
-    def scan(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
-        """Iterate over the keys and the states of a type at one instant; see :meth:`orbit_net.node.EmbeddedNode.scan`.
-
-        Iterating raises :class:`RpcError` if its node is lost, or is an ``OrbitNode``.
-        """
-        return StateIterator(partial(self._node.states.open, watch=False), actor_type, prefix)
+    def _state_source(self) -> RemoteStates:
+        return self._node.states
 
     @overload
     def watch(
-        self, actor_type: type[Stateful[State]], *, prefix: str = ""
+        self,
+        actor_type: type[Stateful[State]],
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
     ) -> AsyncIterator[tuple[Any, State | None]]: ...
 
     @overload
-    def watch(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+    def watch(
+        self, actor_type: str, *, prefix: str = "", key: Key | str | int | UUID | None = None, initial: bool = True
+    ) -> AsyncIterator[tuple[Any, Any]]: ...
 
-    def watch(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+    def watch(
+        self,
+        actor_type: type | str,
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
+    ) -> AsyncIterator[tuple[Any, Any]]:
         """Iterate over the states of a type, and then their changes; see :meth:`orbit_net.node.EmbeddedNode.watch`.
 
         If its node is lost, it continues on another, and waits while none responds.
         """
         states = self._node.states
-        return StateIterator(partial(states.open, watch=True), actor_type, prefix, states.resumes)
+        return StateIterator(states.watch, watch_query(actor_type, prefix, key), states.resumes, initial=initial)
 
     def __repr__(self) -> str:
         return f"<ClusterClient of {self._count} nodes>"

@@ -3,56 +3,42 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio.lowlevel
 
-from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.state.listing import plain_key
 from orbit_net._base.aio.slices import Breaks
-from orbit_net._base.validation import invalid_argument
+from orbit_net._base.validation import instance
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from orbit_net._actors.classes.records.queries import Query
+    from orbit_net._actors.client.pages import Pages, Row
     from orbit_net._actors.state.listing import PlainKey
-
-Row: TypeAlias = tuple[str, str | None]
-"""An actor's ID, and its record, or None after its deletion."""
-Page: TypeAlias = tuple[list[Row], bool]
-"""Rows, and whether all that existed at the start have been read by now."""
-
-
-class Pages(Protocol):
-    """An open scan or watch. Dropping it closes it."""
-
-    async def next_page(self) -> Page:
-        """Return the next page. A cancellation loses none."""
 
 
 class StateIterator:
     """An async iterator over keys and states. It is no generator, so that leaving it early needs no cleanup.
 
-    ``open_pages`` takes the name of a type and a prefix. A watch that raises an error for which ``resumes`` returns
-    True opens them again, and yields what has changed meanwhile.
+    A watch that raises an error for which ``resumes`` returns True opens its pages again, and yields what has changed
+    meanwhile. Without ``initial``, it only records the states that it finds at its start.
     """
 
     def __init__(
         self,
-        open_pages: Callable[[str, str], Awaitable[Pages]],
-        actor_type: type | str,
-        prefix: object,
+        open_pages: Callable[[Query], Awaitable[Pages]],
+        query: Query,
         resumes: Callable[[Exception], Awaitable[bool]] | None = None,
+        *,
+        initial: bool = True,
     ) -> None:
-        if not (is_typed(actor_type) if isinstance(actor_type, type) else type(actor_type) is str and actor_type):
-            raise invalid_argument("actor_type", actor_type, "a subclass of Actor, or the name of a type")
-        if not isinstance(prefix, str):
-            raise invalid_argument("prefix", prefix, "a string")
-        from orbit_net._actors.classes.records.states import state_reader  # noqa: PLC0415 - only if used
-
-        self._read = state_reader(actor_type)
+        instance("initial", initial, bool, optional=False)
+        self._read = query.read
         self._open = open_pages
-        self._selection = actor_type if isinstance(actor_type, str) else name_of(actor_type), str.__str__(prefix)
+        self._query = query
+        self._hides_new = not initial
         self._resumes = resumes
         self._pages: Pages | None = None
         self._rows: deque[Row] = deque()
@@ -92,8 +78,9 @@ class StateIterator:
             if self._failure is not None:  # a new scan would be of another instant
                 raise self._failure
             try:
-                self._pages = self._pages or await self._open(*self._selection)
+                self._pages = self._pages or await self._open(self._query)
                 rows, is_current = await self._pages.next_page()
+                self._query.check_order(actor for actor, _ in rows)
             except Exception as error:
                 self._pages, self._unconfirmed = None, set(self._known)
                 if self._resumes is None:
@@ -109,6 +96,8 @@ class StateIterator:
         return bool(self._rows)
 
     def _add_changes(self, rows: list[Row], *, is_current: bool) -> None:
+        if self._query.only:
+            rows = [(actor, text) for actor, text in rows if actor == self._query.only]
         self._unconfirmed.difference_update(actor for actor, _ in rows)
         if is_current and self._unconfirmed:
             rows, self._unconfirmed = [*rows, *((actor, None) for actor in sorted(self._unconfirmed))], set()
@@ -116,8 +105,11 @@ class StateIterator:
             last = self._known.pop(actor, None)
             if text is not None:
                 self._known[actor] = hash(text)
-            if self._known.get(actor) != last:
+            is_hidden = self._hides_new and last is None
+            if self._known.get(actor) != last and not is_hidden:
                 self._rows.append((actor, text))
+        if is_current:
+            self._hides_new = False
 
     async def aclose(self) -> None:
         """End the iteration now."""

@@ -31,11 +31,11 @@ from orbit_net._actors.replicated.store import ACCEPT_OPTION, ReplicaStore
 from orbit_net._actors.replicated.voters import VoterCode
 from orbit_net._base.aio.slices import for_each
 from orbit_net._base.log.rate_limit import LogRateLimiter
+from orbit_net._base.sorted_keys import end_of
 from orbit_net._base.strict_json import read_own_json
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.common.model.reference import reference_for
 from orbit_net._transports.group.swap import version_of
-from orbit_net._transports.raft.key_value.sorted_keys import end_of
 from orbit_net._transports.streams.chain import detach_decimal_context
 from orbit_net._transports.transactions.replicated.rows import state_row
 from orbit_net.errors import ConfigurationError, RaftError, StorageError
@@ -114,6 +114,7 @@ class GroupActors:
         self._node = node
         self._group = group
         self._view = states.view
+        self._indexes = states.indexes
         self._tasks = tasks
         self._timing = timing
         self.voters = VoterCode(node, classes, tasks)
@@ -166,6 +167,8 @@ class GroupActors:
         self.is_admitted = True
         self._tasks.start_soon(self._lead)
         self._tasks.start_soon(self._keep_house)
+        for index in self._indexes:
+            self._tasks.start_soon(index.run)
 
     async def _keep_house(self) -> None:
         sweep_at = anyio.current_time()

@@ -10,9 +10,9 @@ from grpclib.exceptions import GRPCError
 from orbit_net._actors.state.ids import actor_of, id_of
 from orbit_net._actors.state.listing import Listed
 from orbit_net._actors.state.store import CommitUnknown, Conflict, Record
+from orbit_net._base.sorted_keys import end_of
 from orbit_net._base.strict_json import read_json, write_sorted_json
 from orbit_net._transports.group.swap import version_of
-from orbit_net._transports.raft.key_value.sorted_keys import end_of
 from orbit_net._transports.transactions.replicated.actors import row_of
 from orbit_net._transports.transactions.replicated.rows import state_row, type_of_state
 from orbit_net._transports.transactions.transaction_id import reference_of

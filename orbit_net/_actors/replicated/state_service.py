@@ -1,4 +1,4 @@
-"""``orbit.node.StateService`` on a member of a Raft group, which also serves scans and watches."""
+"""``orbit.node.StateService`` on a member of a Raft group, which also serves watches."""
 
 from __future__ import annotations
 
@@ -11,16 +11,15 @@ from grpclib.exceptions import GRPCError
 from orbit_net._actors.replicated.store import ACCEPT_OPTION
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state_service import StateService, reading
-from orbit_net.errors import ConfigurationError, Overloaded, RaftError, StorageError
-from orbit_net.proto.orbit.node import ReadStatesRequest, ReadStatesResponse, StateRow
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
+    from orbit_net._actors.classes.records.queries import Query
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
-    from orbit_net._actors.client.states import Page, Pages
+    from orbit_net._actors.client.pages import Page, Pages
     from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._actors.replicated.states import GroupStates
     from orbit_net._actors.state.listing import Listed
@@ -47,6 +46,10 @@ class GroupStateKeeper:
     def store(self) -> StateStore:
         """Return the actors' rows."""
         return self._states.store
+
+    def states(self) -> GroupStates:
+        """Return what runs queries."""
+        return self._states
 
     async def is_unused(self) -> bool:
         """Return False, since the table always exists."""
@@ -116,29 +119,8 @@ class GroupStateService(StateService):
     async def _is_known(self, actor_type: str) -> bool:
         return self._states.participants(actor_type) is not None or await super()._is_known(actor_type)
 
-    async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
-        """Send the pages of a scan or a watch."""
-        self._check_reader()
-        if not request.type:
-            raise GRPCError(Status.INVALID_ARGUMENT, "the request has no actor type")
-        try:
-            source: Pages
-            if request.watch:
-                source = _Followed(await self._states.watch(request.type, request.prefix), self._states)
-            else:
-                source = await self._states.scan(request.type, request.prefix)
-            while True:
-                rows, is_current = await source.next_page()
-                sent = [StateRow(id=actor, record=text or "") for actor, text in rows]
-                yield ReadStatesResponse(rows=sent, is_current=is_current)
-                if is_current and not request.watch:
-                    return
-        except (StorageError, RaftError) as error:
-            raise GRPCError(Status.UNAVAILABLE, str(error)) from error
-        except Overloaded as error:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, str(error)) from error
-        except ConfigurationError as error:
-            raise GRPCError(Status.NOT_FOUND, str(error)) from error
+    async def _watch(self, query: Query) -> Pages:
+        return _Followed(await self._states.watch(query), self._states)
 
 
 class _Followed:

@@ -1,23 +1,24 @@
-"""Scans, watches and lists the states in one member's replica: those of actor classes, and of participants."""
+"""Queries, watches and lists the states in one member's replica: those of actor classes, and of participants."""
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from itertools import accumulate
-from operator import add
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from weakref import WeakSet
 
 import anyio
 
 from orbit_net._actors.actor_type import name_of
+from orbit_net._actors.client.pages import PAGE_ROWS, PAGE_TEXT, HeldPages
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.replicated.census import Census
+from orbit_net._actors.replicated.indexes import Index
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.replicated.store import REMINDERS, TIMEOUT, TableStore
 from orbit_net._actors.state.ids import id_of
 from orbit_net._actors.state.listing import MAX_PAGE, KeyIterator, list_actors
 from orbit_net._actors.state.store import SCHEMAS
+from orbit_net._base.aio.slices import Breaks
+from orbit_net._base.sorted_keys import end_of
 from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._transports.group.view import TableView
 from orbit_net._transports.raft.key_value.view import Pace
@@ -26,18 +27,17 @@ from orbit_net.errors import ConfigurationError, Overloaded, StorageError
 from orbit_net.model import AddressableReference, NoKey, StringKey
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
-    from orbit_net._actors.client.states import Page, Row
+    from orbit_net._actors.classes.actor_class import ActorClass
+    from orbit_net._actors.classes.records.queries import Filter, Query
+    from orbit_net._actors.client.pages import Page, Row
     from orbit_net._actors.replicated.participants import ParticipantRows
     from orbit_net._actors.state.listing import Listed
     from orbit_net._transports.group.client import SystemClient
     from orbit_net._transports.raft.node import RaftNode
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
 
-_PAGE_ROWS: Final = 256
-_PAGE_TEXT: Final = 256 * 1_024
-"""Characters after which a page ends. With one more record, it fits the default limit of a message."""
 _COPIES: Final = 8
 _SPARE_ROWS: Final = 1_000_000
 """The open scans of a member hold at most so many copies of the table's rows, and so many rows more."""
@@ -81,31 +81,18 @@ class _Selection(NamedTuple):
     alone: str = ""
 
 
-class Scan:
+class Scan(HeldPages):
     """The pages of ``rows``, which had ``texts`` at one instant."""
 
     def __init__(self, form: Rows, rows: list[str], texts: list[str]) -> None:
+        super().__init__(rows, texts)
         self._form = form
-        self.rows = rows
-        self._texts = texts
-        self._next = 0
 
-    async def next_page(self) -> Page:
-        """Return the next rows, and whether they are the last."""
+    async def _pause(self) -> None:
         await Pace().pause()
-        end = self._next + _PAGE_ROWS
-        rows = self.rows[self._next : end]
-        texts = self._texts[self._next : end]
-        sizes = list(accumulate(map(add, map(len, rows), map(len, texts))))
-        count = min(bisect_left(sizes, _PAGE_TEXT) + 1, len(rows))
-        ids = map(self._form.id_in, rows[:count])
-        page: list[Row] = list(zip(ids, map(self._form.record_text, texts[:count]), strict=True))
-        self._next += count
-        if self._next == len(self.rows):  # a reader need not close its scan, so release the rows now
-            self.rows = []
-            self._texts = []
-            self._next = 0
-        return page, not self.rows
+
+    def _shown(self, rows: list[str], texts: list[str]) -> list[Row]:
+        return list(zip(map(self._form.id_in, rows), map(self._form.record_text, texts), strict=True))
 
 
 class Changes:
@@ -123,7 +110,7 @@ class Changes:
         pace = Pace()
         size = 0
         await pace.pause()
-        while len(self._page) < _PAGE_ROWS and size < _PAGE_TEXT:
+        while len(self._page) < PAGE_ROWS and size < PAGE_TEXT:
             change = await self._watch.next_change(pace, waits=self._is_current and not self._page)
             if change is None:
                 self._is_current = True
@@ -140,14 +127,14 @@ class Changes:
 class GroupStates:
     """The states of ``node``, a member of ``group``. The coroutines raise :class:`StorageError` without a leader.
 
-    ``classes`` are the names of the node's actor classes. ``replicated`` has its replicated participants, if any.
+    ``classes`` are the node's actor classes, by name. ``replicated`` has its replicated participants, if any.
     """
 
     def __init__(
         self,
         node: RaftNode,
         group: SystemClient,
-        classes: Collection[str],
+        classes: Mapping[str, ActorClass],
         replicated: ReplicatedActors | None,
     ) -> None:
         self._classes = classes
@@ -156,7 +143,9 @@ class GroupStates:
         self.store = TableStore(group, self.view)
         self.census = Census(node.system)
         self._replicated = replicated
-        self._scans: WeakSet[Scan] = WeakSet()
+        self._scans: WeakSet[HeldPages] = WeakSet()
+        self.indexes = [Index(self.view, name, reader) for name, each in classes.items() for reader in each.indexes]
+        self._filtering = anyio.Lock(fast_acquire=True)
 
     def participants(self, actor_type: str) -> ParticipantRows | None:
         """Return the rows of the replicated participants, if ``actor_type`` is one of theirs."""
@@ -201,23 +190,92 @@ class GroupStates:
         if schema_row not in self.view.table:
             raise StorageError(f"the Raft group has not recorded the actor class {actor_type} yet")
 
-    async def scan(self, actor_type: str, prefix: str) -> Scan:
+    async def scan(self, query: Query) -> HeldPages:
         """Open a scan. Raises :class:`Overloaded` beside too many others."""
-        form, start, alone = await self._selection(actor_type, prefix)
-        rows = await self.view.keys(start)
-        if alone in self.view.table:
-            rows.insert(0, alone)
-        if sum(len(each.rows) for each in self._scans) + len(rows) > _COPIES * len(self.view.table) + _SPARE_ROWS:
-            raise Overloaded("the node has too many open scans: try again when their readers have finished")
+        selection = await self._selection(query.name, query.prefix)
+        form, start, alone = selection
+        if (index := self._index_for(query)) is not None:
+            await index.catch_up()
+            rows = index.rows(query)
+        elif self._is_by_key(query):
+            rows = await self._rows_by_key(selection, query)
+        else:
+            found = await self._filter(selection, query, counts=False)
+            result = Scan(form, *found.result()) if isinstance(form, _ClassRows) else HeldPages(*found.result())
+            return self._hold(result)
         texts = list[str]()
-        scan = Scan(form, rows, texts)
-        self._scans.add(scan)  # before the wait, so that concurrent scans count it
+        scan = self._hold(Scan(form, rows, texts))  # before the wait, so that concurrent scans count it
         texts += await self.view.at_one_instant(rows, alone or start)
         return scan
 
-    async def watch(self, actor_type: str, prefix: str) -> Changes:
-        """Open a watch."""
-        form, start, alone = await self._selection(actor_type, prefix)
+    async def count(self, query: Query) -> int:
+        """Return the size of a result."""
+        selection = await self._selection(query.name, query.prefix)
+        if (index := self._index_for(query)) is not None:
+            await index.catch_up()
+            return index.count(query)
+        if query.is_plain:
+            _, start, alone = selection
+            family = await self.view.family_of(start)
+            return family.count(start, end_of(start)) + (alone in self.view.table)
+        return (await self._filter(selection, query, counts=True)).count
+
+    def _hold(self, scan: HeldPages) -> HeldPages:
+        held = sum(len(each.rows) for each in self._scans)
+        if held + len(scan.rows) > _COPIES * len(self.view.table) + _SPARE_ROWS:
+            raise Overloaded("the node has too many open scans: try again when their readers have finished")
+        self._scans.add(scan)
+        return scan
+
+    def _index_for(self, query: Query) -> Index | None:
+        return next(
+            (each for each in self.indexes if each.name == query.name and query.is_served_by(each.reader)), None
+        )
+
+    def _is_by_key(self, query: Query) -> bool:
+        """Return whether a result is a range of the table. The rows of participants do not sort as their IDs do."""
+        return query.is_plain or not (query.fields or self.participants(query.name))
+
+    async def _rows_by_key(self, selection: _Selection, query: Query) -> list[str]:
+        _, start, alone = selection
+        if query.only:
+            row = RECORD + query.only
+            is_selected = row == alone or row.startswith(start)
+            return [row] if is_selected and row in self.view.table else []
+        family = await self.view.family_of(start)
+        end = end_of(start)
+        assert end is not None
+        if query.after and query.reverse:
+            end = min(end, RECORD + query.after)
+        elif query.after:
+            start = max(start, f"{RECORD}{query.after}\0")
+        rows = family.between(start, end, query.limit, reverse=query.reverse)
+        if alone in self.view.table and query.has_id(alone.removeprefix(RECORD)):
+            rows.insert(len(rows) if query.reverse else 0, alone)
+        del rows[query.limited(len(rows)) :]
+        return rows
+
+    async def _filter(self, selection: _Selection, query: Query, *, counts: bool) -> Filter:
+        """Read all rows of a selection. One filter runs at a time, since each takes a slice between two calls."""
+        form, start, alone = selection
+        found = query.new_filter(counts=counts)
+        async with self._filtering:
+            rows = await self.view.keys(start)
+            if alone in self.view.table:
+                rows.insert(0, alone)
+            texts = await self.view.at_one_instant(rows, alone or start)
+            # The text of a class is a record already, and only the few in the result need lose their reminders.
+            records = texts if isinstance(form, _ClassRows) else map(form.record_text, texts)
+            breaks = Breaks()
+            for actor, record in zip(map(form.id_in, rows), records, strict=True):
+                found.add(actor, record)
+                if breaks.is_due():
+                    await breaks.take()
+        return found
+
+    async def watch(self, query: Query) -> Changes:
+        """Open a watch of all actors with the query's prefix."""
+        form, start, alone = await self._selection(query.name, query.prefix)
         watch = Watch(self.view, alone or start, is_prefix=True, confirms=False)
         return Changes(form, watch, lambda row: row == alone or row.startswith(start))
 
@@ -232,13 +290,9 @@ class GroupStates:
         found, after = await self.page(actor_type, prefix, after)
         return [each.actor for each in found], after
 
-    def scan_iterator(self, actor_type: type | str, prefix: str) -> StateIterator:
-        """Return the result of ``scan()``."""
-        return StateIterator(self.scan, actor_type, prefix)
-
-    def watch_iterator(self, actor_type: type | str, prefix: str) -> StateIterator:
+    def watch_iterator(self, query: Query, *, initial: bool) -> StateIterator:
         """Return the result of ``watch()``."""
-        return StateIterator(self.watch, actor_type, prefix, self._resumes)
+        return StateIterator(self.watch, query, self._resumes, initial=initial)
 
     async def _resumes(self, error: Exception) -> bool:
         """Return whether a watch lacks a leader to start, and then pause. Raises if the node has stopped."""

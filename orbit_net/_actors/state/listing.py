@@ -52,6 +52,11 @@ def is_tombstone(record: Record) -> bool:
         return False
 
 
+def just_before(start: str) -> str:
+    """Return a text after which the next ID is ``start``, or else the first one above it."""
+    return f"{start[:-1]}{chr(ord(start[-1]) - 1)}{LAST}"
+
+
 async def list_actors(
     store: StateStore, actor_type: str, prefix: str, after: str, limit: int = MAX_PAGE
 ) -> tuple[list[Listed], str]:
@@ -73,7 +78,7 @@ async def list_actors(
             add(record)
             after, limit = alone, limit - 1
         start = id_of(AddressableReference(actor_type, StringKey(prefix)))
-        after = max(after, f"{start[:-1]}{chr(ord(start[-1]) - 1)}{LAST}")  # just before ``start``
+        after = max(after, just_before(start))
     while limit > 0:
         if after.startswith("#"):  # the runtime's own records
             after = max(after, f"#{LAST}")

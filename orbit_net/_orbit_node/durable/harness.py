@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 import anyio
 
 from orbit_net._actors.actor_type import name_of
-from orbit_net._base.aio.lifecycle import Openable
+from orbit_net._actors.client.reads import StateReads
 from orbit_net._base.public import set_module
 from orbit_net._orbit_node.actor_node import ActorNode
 from orbit_net._orbit_node.settings import ActorSettings
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
     from uuid import UUID
 
+    from orbit_net._actors.client.pages import StateSource
     from orbit_net._actors.state.store import StateStore
     from orbit_net.model import AddressableReference, Int32Key, Key
 
@@ -34,7 +35,7 @@ _SWEEP_INTERVAL = 12 * 3_600.0
 
 
 @set_module("orbit_net.testing")
-class ActorCluster(Openable):
+class ActorCluster(StateReads):
     """Runs actors without sockets or files. Its wall clock follows the event loop's, so it may be virtual.
 
     Args:
@@ -64,7 +65,9 @@ class ActorCluster(Openable):
         info = NodeInfo(NodeId("test"), "127.0.0.1", 1, types)
         directory = StaticNodeResolver([info], local=info.id)
         node = ActorNode(info.id, directory, actors=self._settings, random=Random(0), store=self._store)
-        host = node._parts.durable()  # noqa: SLF001 - internal to this package
+        parts = node._parts  # noqa: SLF001 - internal to this package
+        self._states = parts.states
+        host = parts.durable()
         host.use_clock(lambda: self._epoch + anyio.current_time())
         host.reminders.poll_every(_NEVER)
         host.sweep_every(_SWEEP_INTERVAL)
@@ -89,6 +92,9 @@ class ActorCluster(Openable):
     def keys(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[str | int | Int32Key | None]:
         """Iterate over the keys of the stored actors of a type; see :meth:`ActorNode.keys`."""
         return self._node.keys(actor_type, prefix=prefix)
+
+    def _state_source(self) -> StateSource:
+        return self._states()
 
     async def restart(self, *classes: type, downtime: float = 0.0) -> None:
         """Stop the node as in a crash, and start a new one on the same store after ``downtime`` seconds.

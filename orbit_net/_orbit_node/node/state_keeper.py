@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
+    from orbit_net._actors.client.pages import StateSource
     from orbit_net._actors.state.store import StateStore
     from orbit_net._orbit_node.node.parts import NodeParts
     from orbit_net.model import AddressableReference
@@ -38,6 +39,10 @@ class NodeStateKeeper:
         if self._parts.actors.store is None:
             raise GRPCError(Status.FAILED_PRECONDITION, f"{self.node_id} has no state store")
         return self._parts.actors.store
+
+    def states(self) -> StateSource:
+        """Return what runs queries on the store."""
+        return self._parts.actor_parts.states()
 
     async def is_unused(self) -> bool:
         """Return whether this node needs no store and none exists, in which case a read would create it."""

@@ -66,8 +66,8 @@ class StoreBackend(Protocol):
     async def scan(self, after: str, limit: int) -> Sequence[Record]:
         """Return the next records in the order of their IDs. Some may be :class:`Unconfirmed`."""
 
-    def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
-        """Yield all records as they are at one moment, in pages."""
+    def snapshot(self, after: str = "") -> AsyncGenerator[Sequence[Record]]:
+        """Yield all records whose IDs are greater than ``after`` as they are at one moment, in pages."""
 
 
 def rejection(commit: Commit, stored: Mapping[str, tuple[int, int]]) -> CommitFailed | None:

@@ -160,10 +160,29 @@ class BatchedStore(Openable):
         """Return the next records in the order of their IDs."""
         await self.prepare()
         page = await self.backend.scan(after, min(limit, PAGE))
-        if actors := [one.actor for one in page if type(one) is Unconfirmed and is_actor(one.actor)]:
-            confirmed = dict(zip(actors, await self._submit(self._confirmations, actors), strict=True))
+        if confirmed := await self._confirmed(page):
             return [confirmed.get(one.actor) or one for one in page]
         return page
+
+    async def _confirmed(self, page: Sequence[Record]) -> dict[str, Record | None]:
+        """Read the unconfirmed actors of a page again, and return their records once they are durable."""
+        actors = [one.actor for one in page if type(one) is Unconfirmed and is_actor(one.actor)]
+        if not actors:
+            return {}
+        return dict(zip(actors, await self._submit(self._confirmations, actors), strict=True))
+
+    async def scan_snapshot(self, after: str) -> AsyncGenerator[Sequence[Record]]:
+        """Yield the records that follow ``after`` as they are at one moment, each page once it is durable."""
+        await self.prepare()
+        async with aclosing(self.backend.snapshot(after)) as pages:
+            async for page in pages:
+                confirmed = await self._confirmed(page)
+                for one in page:
+                    # A later version is of another moment. But the log is replicated in order, so it confirms this one.
+                    durable = confirmed.get(one.actor, one)
+                    if durable is None or (durable.version <= one.version and durable != one):
+                        raise StorageError(f"{self.backend.name} has lost a write of {one.actor} during the scan")
+                yield page
 
     async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
         """Yield all records as they are at one moment, in pages."""

@@ -338,12 +338,11 @@ class EtcdBackend:
             self._scans[records[-1].actor] = b""
         return records
 
-    async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
-        """Yield all records at one revision. It fails if that revision is compacted meanwhile."""
+    async def snapshot(self, after: str = "") -> AsyncGenerator[Sequence[Record]]:
+        """Yield the records that follow ``after`` at one revision. It fails if that revision is compacted meanwhile."""
         # The keys are listed in large pages, because a range at a revision takes time for all its keys, not its limit.
-        request = RangeRequest(
-            key=self._keys.actors, range_end=end_of(self._keys.actors), limit=_LISTED, keys_only=True
-        )
+        first = self._keys.actors + after.encode() + b"\0" if after else self._keys.actors
+        request = RangeRequest(key=first, range_end=end_of(self._keys.actors), limit=_LISTED, keys_only=True)
         while (listed := await self._range(request)).kvs:
             request.key, request.revision = listed.kvs[-1].key + b"\0", request.revision or revision_of(listed)
             for start in range(0, len(listed.kvs), PAGE):

@@ -11,7 +11,7 @@ import anyio.lowlevel
 from orbit_net._actors.state.store import Conflict, Due, Fenced, Record
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncGenerator, Sequence
 
     from orbit_net._actors.state.store import Write
 
@@ -62,6 +62,12 @@ class MemoryStore:
         """Return the next records in the order of their IDs."""
         await anyio.lowlevel.checkpoint()
         return [self.records[actor] for actor in nsmallest(limit, (actor for actor in self.records if actor > after))]
+
+    async def scan_snapshot(self, after: str) -> AsyncGenerator[Sequence[Record]]:
+        """Yield the records that follow ``after`` as they are at one moment."""
+        await anyio.lowlevel.checkpoint()
+        if page := [self.records[actor] for actor in sorted(self.records) if actor > after]:
+            yield page
 
     def __repr__(self) -> str:
         return f"<MemoryStore of {len(self.records)} records>"

@@ -315,9 +315,9 @@ class SqlBackend:
         """Return the next records in the order of their IDs."""
         return await self._pool.run(lambda session: session.scan(after, limit))
 
-    async def snapshot(self) -> AsyncGenerator[Sequence[Record]]:
-        """Yield all records from one read transaction."""
-        pool, after = _Pool(self.name, self._connect, 1, self._timeout), ""
+    async def snapshot(self, after: str = "") -> AsyncGenerator[Sequence[Record]]:
+        """Yield the records that follow ``after`` from one read transaction."""
+        pool = _Pool(self.name, self._connect, 1, self._timeout)
 
         def next_page(session: Session) -> Sequence[Record]:
             return session.scan(after, PAGE)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import anyio
 
 from orbit_net._base.aio.slices import Breaks, for_each
-from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
+from orbit_net._base.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.subscribers import Subscribers
 
 if TYPE_CHECKING:
@@ -86,6 +86,10 @@ class TableView:
 
     async def between(self, start: str, end: str | None, limit: int | None = None) -> list[str]:
         """Return the sorted rows of a range within the family of ``start``, as they are when it returns."""
+        return (await self.family_of(start)).between(start, end, limit)
+
+    async def family_of(self, start: str) -> SortedKeys[str]:
+        """Return the rows of the family of ``start``. They are valid until the caller's next await."""
         family, breaks = _family(start), Breaks()
         while True:
             if family not in self._indexes:
@@ -93,7 +97,7 @@ class TableView:
             index = self._indexes[family]
             rows = list(islice(index.unsorted, _STEP))
             if not rows:
-                return index.rows.between(start, end, limit)
+                return index.rows
             for row in rows:
                 if row.startswith(family):
                     index.set(row, is_stored=row in self.table)

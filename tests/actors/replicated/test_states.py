@@ -7,6 +7,7 @@ from typing import Any
 import anyio
 import pytest
 
+from orbit_net._actors.client import pages
 from orbit_net._actors.replicated import states
 from orbit_net._base.aio import slices
 from orbit_net._transports.group import view
@@ -55,7 +56,7 @@ async def test_scan_is_of_one_instant_although_calls_commit_between_its_steps(gr
 
     monkeypatch.setattr(view, "_STEP", 1)
     monkeypatch.setattr(slices, "_SLICE", 0)
-    monkeypatch.setattr(states, "_PAGE_ROWS", 2)
+    monkeypatch.setattr(pages, "PAGE_ROWS", 2)
     group = await group()
     await group.actor(Wallet, "pool").deposit(Decimal(95))
     async with anyio.create_task_group() as tasks:
@@ -66,7 +67,7 @@ async def test_scan_is_of_one_instant_although_calls_commit_between_its_steps(gr
 
 
 async def test_open_scans_are_bounded_and_a_dropped_one_frees_its_place(group, monkeypatch):
-    monkeypatch.setattr(states, "_PAGE_ROWS", 1)
+    monkeypatch.setattr(pages, "PAGE_ROWS", 1)
     monkeypatch.setattr(states, "_COPIES", 0)
     monkeypatch.setattr(states, "_SPARE_ROWS", 5)
     group = await group()

@@ -8,10 +8,10 @@ from grpclib.exceptions import GRPCError
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_net._base import sorted_keys
 from orbit_net._orbit_node.keyspace.core.commands import decode_request, encode_request
 from orbit_net._orbit_node.keyspace.core.request_checks import check_txn
 from orbit_net._transports.raft.commands import HeartBeat, UserCommand, decode_command, encode_command
-from orbit_net._transports.raft.key_value import sorted_keys
 from orbit_net.errors import DecodeError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import (

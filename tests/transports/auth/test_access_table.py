@@ -297,8 +297,6 @@ async def is_served(channel, path, handler, request, metadata):
             reply = await call.recv_message()
             call.close()
     except RpcError as error:
-        if "an OrbitNode has no scan()" in str(error):  # this error comes only after the access checks
-            return True
         if error.status in (Status.UNIMPLEMENTED, Status.UNKNOWN, Status.UNAVAILABLE):
             raise
         return error.status is not Status.PERMISSION_DENIED

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 from grpclib.exceptions import GRPCError
 
+from orbit_net._base.sorted_keys import SortedKeys
 from orbit_net._operations.etcd.errors import COMPACTED, FUTURE_REVISION
 from orbit_net._orbit_node.keyspace.core.changes import CompactChanges, keys_of
 from orbit_net._transports.raft.key_value.copy_on_write import ShardedDict
-from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:

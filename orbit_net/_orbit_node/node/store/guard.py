@@ -61,7 +61,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -82,7 +82,7 @@ from orbit_net._orbit_node.stores.identity import IDENTITY, Identity, identity_i
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 
     from orbit_net._actors.state.store import Due, Record, Write
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
@@ -199,6 +199,12 @@ class StoreGuard:
     async def scan(self, *, after: str = "", limit: int) -> Sequence[Record]:
         """Return the next records in the order of their IDs."""
         return await self._read(lambda: self._database.scan(after=after, limit=limit))
+
+    async def scan_snapshot(self, after: str) -> AsyncGenerator[Sequence[Record]]:
+        """Yield the records that follow ``after`` as they are at one moment."""
+        async with aclosing(self._database.scan_snapshot(after)) as pages:
+            while page := await self._read(lambda: anext(pages, None)):
+                yield page
 
     async def _read(self, request: Callable[[], Awaitable[Result]]) -> Result:
         if self._clock() >= self._valid_until:

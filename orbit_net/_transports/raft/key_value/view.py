@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from anyio.lowlevel import checkpoint
 
+from orbit_net._base.sorted_keys import SortedKeys, end_of
 from orbit_net._rpc.transport.fair_queue import LARGE, current_fair_queue
 from orbit_net._transports.raft.key_value.copy_on_write import CopyOnWriteDict, frozen_value, peek
-from orbit_net._transports.raft.key_value.sorted_keys import SortedKeys, end_of
 from orbit_net._transports.raft.key_value.store import copier_for
 from orbit_net._transports.raft.key_value.subscribers import Subscriber, Subscribers
 from orbit_net._transports.raft.state_machine import companion_of_apply

@@ -799,6 +799,14 @@ class ReadStatesRequest(_pb.Message, name="orbit.node.ReadStatesRequest", pool=d
     watch: "bool" = _pb.declare(3, "bool")
     """Whether to go on with the changes. An idle watch gets an empty page every few seconds."""
 
+    query: "str" = _pb.declare(4, "string")
+    """Empty, or a JSON object that narrows and orders a scan. A node of 0.14 ignores it, and so does one whose class
+    differs from the caller's: see `is_filtered`. A query that waits gets an empty page every few seconds.
+    """
+
+    count: "bool" = _pb.declare(5, "bool")
+    """Whether to send only the number of states. It is ignored whenever `query` would be."""
+
 
 @_pb.dataclass
 class ReadStatesResponse(_pb.Message, name="orbit.node.ReadStatesResponse", pool=default_message_pool):
@@ -809,6 +817,15 @@ class ReadStatesResponse(_pb.Message, name="orbit.node.ReadStatesResponse", pool
 
     is_current: "bool" = _pb.declare(2, "bool")
     """Whether each state that existed at the start has been sent. It marks the last page of a scan."""
+
+    is_filtered: "bool" = _pb.declare(3, "bool")
+    """Whether the node applies `query` and `count`. Otherwise it sends all states with the prefix. Each page has it."""
+
+    count: "int" = _pb.declare(4, "uint64")
+    """The number of states, in the last page, if the request has `count`."""
+
+    unreadable: "str" = _pb.declare(5, "string")
+    """Unless it is empty, the query has failed, because the class cannot read the state that this message names."""
 
 
 @_pb.dataclass
@@ -1172,17 +1189,20 @@ _pb.register_files(
         b"\x0dR\x08migrated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_token\x18\x04"
         b" \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\x12%\x0a\x0esc"
         b"hema_version\x18\x06 \x01(\x0dR\x0dschemaVersion\"=\x0a\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18\x01 "
-        b"\x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a"
-        b"\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09"
-        b"R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows"
-        b"\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurre"
-        b"nt\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R"
-        b"\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e."
-        b"orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.Get"
-        b"StateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateRe"
-        b"sponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse"
-        b"\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q"
-        b"\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a"
-        b"\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
+        b"\x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"\x81"
+        b"\x01\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 "
+        b"\x01(\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\x12\x14\x0a\x05query\x18\x04 \x01(\x09"
+        b"R\x05query\x12\x14\x0a\x05count\x18\x05 \x01(\x08R\x05count\"\xb4\x01\x0a\x12ReadStatesResponse\x12(\x0a\x04"
+        b"rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isC"
+        b"urrent\x12\x1f\x0a\x0bis_filtered\x18\x03 \x01(\x08R\x0aisFiltered\x12\x14\x0a\x05count\x18\x04 \x01(\x04R"
+        b"\x05count\x12\x1e\x0a\x0aunreadable\x18\x05 \x01(\x09R\x0aunreadable\"2\x0a\x08StateRow\x12\x0e\x0a\x02id"
+        b"\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService"
+        b"\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a"
+        b"\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState"
+        b"\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12"
+        b"\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.o"
+        b"rbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.no"
+        b"de.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadSt"
+        b"atesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
     },
 )

@@ -372,7 +372,7 @@ class StateServiceStub(Stub):
     def read_states(
         self, request: ReadStatesRequest, **options: Unpack[CallOptions]
     ) -> ResponseStream[ReadStatesResponse]:
-        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves a watch."""
         return self._unary_stream(
             "/orbit.node.StateService/ReadStates",
             request,
@@ -412,7 +412,7 @@ class StateServiceBase(Service):
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/AcceptSchema is not implemented")
 
     def read_states(self, request: ReadStatesRequest) -> Awaitable[None] | AsyncIterator[ReadStatesResponse]:
-        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves a watch."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/ReadStates is not implemented")
 
     def __mapping__(self) -> dict[str, Handler]:

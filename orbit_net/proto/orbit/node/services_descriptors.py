@@ -146,18 +146,21 @@ FILES: tuple[bytes, ...] = (
     b"d\x18\x02 \x01(\x0dR\x08migrated\x12\x1a\x0a\x08failures\x18\x03 \x03(\x09R\x08failures\x12&\x0a\x0fnext_page_to"
     b"ken\x18\x04 \x01(\x09R\x0dnextPageToken\x12'\x0a\x0fearlier_schemas\x18\x05 \x01(\x0dR\x0eearlierSchemas\x12%"
     b"\x0a\x0eschema_version\x18\x06 \x01(\x0dR\x0dschemaVersion\"=\x0a\x13AcceptSchemaRequest\x12\x12\x0a\x04type\x18"
-    b"\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"U\x0a"
-    b"\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R"
-    b"\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18"
-    b"\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\"2"
-    b"\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2"
-    b"\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.List"
-    b"ActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N"
-    b"\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bChe"
-    b"ckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState"
-    b"\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.or"
-    b"bit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.Read"
-    b"StatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
+    b"\x01 \x01(\x09R\x04type\x12\x12\x0a\x04code\x18\x02 \x01(\x09R\x04code\"\x16\x0a\x14AcceptSchemaResponse\"\x81"
+    b"\x01\x0a\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01("
+    b"\x09R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\x12\x14\x0a\x05query\x18\x04 \x01(\x09R\x05quer"
+    b"y\x12\x14\x0a\x05count\x18\x05 \x01(\x08R\x05count\"\xb4\x01\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18\x01 "
+    b"\x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\x12\x1f"
+    b"\x0a\x0bis_filtered\x18\x03 \x01(\x08R\x0aisFiltered\x12\x14\x0a\x05count\x18\x04 \x01(\x04R\x05count\x12\x1e"
+    b"\x0a\x0aunreadable\x18\x05 \x01(\x09R\x0aunreadable\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02i"
+    b"d\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d"
+    b".orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetS"
+    b"tateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest"
+    b"\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.or"
+    b"bit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.Mig"
+    b"rateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaRe"
+    b"sponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b"
+    b"\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -426,9 +429,14 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ReadStatesRequest.type': 'The actor type, or that of a replicated participant.',
     'orbit.node.ReadStatesRequest.prefix': 'Unless it is empty, only string keys that start with it.',
     'orbit.node.ReadStatesRequest.watch': 'Whether to go on with the changes. An idle watch gets an empty page every few seconds.',
+    'orbit.node.ReadStatesRequest.query': "Empty, or a JSON object that narrows and orders a scan. A node of 0.14 ignores it, and so does one whose class\ndiffers from the caller's: see `is_filtered`. A query that waits gets an empty page every few seconds.",
+    'orbit.node.ReadStatesRequest.count': 'Whether to send only the number of states. It is ignored whenever `query` would be.',
     'orbit.node.ReadStatesResponse': 'A page of states.',
     'orbit.node.ReadStatesResponse.rows': 'The states.',
     'orbit.node.ReadStatesResponse.is_current': 'Whether each state that existed at the start has been sent. It marks the last page of a scan.',
+    'orbit.node.ReadStatesResponse.is_filtered': 'Whether the node applies `query` and `count`. Otherwise it sends all states with the prefix. Each page has it.',
+    'orbit.node.ReadStatesResponse.count': 'The number of states, in the last page, if the request has `count`.',
+    'orbit.node.ReadStatesResponse.unreadable': 'Unless it is empty, the query has failed, because the class cannot read the state that this message names.',
     'orbit.node.StateRow': 'The state of one actor.',
     'orbit.node.StateRow.id': "The actor's ID in the store.",
     'orbit.node.StateRow.record': 'A JSON object with `format`, `schema`, `state` and perhaps `tags`; empty if the actor was deleted.',
@@ -439,5 +447,5 @@ COMMENTS: dict[str, str] = {
     'orbit.node.StateService.CheckSchema': 'Compares a schema with those in which actors may be stored, and changes nothing.',
     'orbit.node.StateService.MigrateState': 'Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.\nFAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.',
     'orbit.node.StateService.AcceptSchema': 'Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema.',
-    'orbit.node.StateService.ReadStates': 'Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it.',
+    'orbit.node.StateService.ReadStates': 'Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves a watch.',
 }

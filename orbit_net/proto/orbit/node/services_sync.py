@@ -216,7 +216,7 @@ class StateServiceStub(Stub):
     def read_states(
         self, request: ReadStatesRequest, **options: Unpack[CallOptions]
     ) -> ResponseStream[ReadStatesResponse]:
-        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
+        """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves a watch."""
         return self._unary_stream(
             "/orbit.node.StateService/ReadStates",
             request,

@@ -3,6 +3,7 @@
 from orbit_net._actors.replicated import executor
 from orbit_net._actors.replicated.documents import Documents
 from orbit_net._actors.replicated.firing import Firing
+from orbit_net._actors.replicated.indexes import Index
 from orbit_net._actors.replicated.states import GroupStates
 from orbit_net._transports.raft.forwarding.core import ForwardingCore
 from orbit_net._transports.raft.forwarding.intake import ForwardIntake
@@ -34,6 +35,8 @@ BUGS = {
     "a scan reads a replica that is behind": Bug(
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
     ),
+    "a query does not wait for its index": Bug(GroupStates, "scan", "await index.catch_up()", "pass"),
+    "an index outlives a snapshot": Bug(Index, "_note", "self._clear()", "pass"),
     "a reminder's changes overwrite others": Bug(Firing, "_swap", "{stored.row: version_of(stored.text)}", "{}"),
     "a reminder is left out of the index": Bug(
         Documents, "writes", "if after.reminders and", "if not before.reminders and"

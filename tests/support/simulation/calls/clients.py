@@ -10,7 +10,7 @@ from support.simulation.calls.history import Call
 from support.simulation.calls.program import Ledger, Refused
 from support.simulation.violation import InvariantViolation
 
-__all__ = ["KEYS", "Clients"]
+__all__ = ["KEYS", "Clients", "query"]
 
 KEYS = ("ann", "bob", "cy")
 
@@ -46,9 +46,12 @@ class Clients:
         self.boot()
         random, token = self._random, self._new_token()
         key, other = random.sample(KEYS, 2)
-        kind = random.choice(["append", "append", "both", "both", "read", "refuse", "plan", "scan"])
+        kind = random.choice(["append", "append", "both", "both", "read", "refuse", "plan", "scan", "query"])
         if kind == "scan":
             self._start(token, (), _scan)
+            return
+        if kind == "query":
+            self._start(token, (), partial(query, random.choice([None, False, True]), random.random() < 0.5))
             return
         keys, method, arguments = {
             "append": ((key,), "append", [token]),
@@ -140,6 +143,17 @@ class Clients:
 async def _invoke(key, method, arguments, idempotency_key, timeout, actors):
     ledger = actors.actor(Ledger, key, idempotency_key=idempotency_key, timeout=timeout)
     return await getattr(ledger, method)(*arguments)
+
+
+async def query(is_odd, reverse, actors):
+    """Read through an index. An outdated entry shows as a wrong order or row, and a missing one as an old read."""
+    where = {} if is_odd is None else {"is_odd": is_odd}
+    rows = [row async for row in actors.scan(Ledger, where=where, order_by="size", reverse=reverse)]
+    order = [(book.size, key) for key, book in rows]
+    if order != sorted(set(order), reverse=reverse) or any(is_odd not in (None, book.is_odd) for _, book in rows):
+        raise InvariantViolation(f"a query with {where} and reverse={reverse} has returned {order}")
+    absent = {} if where else {key: [] for key in KEYS}
+    return absent | {key: book.tokens for key, book in rows}
 
 
 async def _scan(actors):

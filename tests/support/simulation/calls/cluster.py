@@ -8,13 +8,14 @@ from unittest import mock
 from zlib import crc32
 
 from orbit_net._actors.client import cluster_client
+from orbit_net._actors.replicated.indexes import Index
 from orbit_net._actors.replicated.rows import DUE
 from orbit_net._transports.group.state import unlogged_outcome
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.forwarding import core
 from orbit_net._transports.streams import session
 from orbit_net.node import EmbeddedNode
-from support.simulation.calls.clients import KEYS, Clients
+from support.simulation.calls.clients import KEYS, Clients, query
 from support.simulation.calls.history import History
 from support.simulation.calls.program import Ledger
 from support.simulation.group import cluster as group
@@ -118,6 +119,8 @@ class Cluster(group.Cluster):
         self.unlogged = 0
         self.batches = 0
         """The outcomes without an entry, and the messages with several calls, that nodes have received."""
+        self.rebuilds = 0
+        """The indexes that a snapshot has replaced after they were built."""
         self.epoch = None
         """The right wall clock at the simulation's time 0."""
 
@@ -140,6 +143,12 @@ class Cluster(group.Cluster):
             self.batches += len(messages) > 1
             return messages
 
+        def count_rebuild(index):
+            self.rebuilds += bool(vars(index).get("_by_row"))
+            clear(index)
+
+        clear = Index._clear
+        self._stack.enter_context(mock.patch.object(Index, "_clear", count_rebuild))
         invocations_in = session.invocations_in
         self._stack.enter_context(mock.patch.object(core, "unlogged_outcome", count_unlogged))
         self._stack.enter_context(mock.patch.object(session, "invocations_in", count_batch))
@@ -189,4 +198,9 @@ async def _flush(member):
 
 
 async def _read_all(member):
-    return {key: book.tokens async for key, book in member.node.scan(Ledger)}
+    """Return the tokens of each actor, which the member's indexes must have too."""
+    stored = {key: book.tokens async for key, book in member.node.scan(Ledger)}
+    indexed = await query(False, False, member.node) | await query(True, True, member.node)
+    if indexed != stored or await member.node.count(Ledger, order_by="size") != len(stored):
+        raise InvariantViolation(f"the indexes of {member.name} have {indexed}, and its table has {stored}")
+    return stored

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import anyio
 
-from orbit_net.actors import Actor, transactional
+from orbit_net.actors import Actor, index, transactional
 from orbit_net.errors import InvocationFailed
 
 __all__ = ["Book", "Ledger", "Refused"]
@@ -14,12 +14,22 @@ __all__ = ["Book", "Ledger", "Refused"]
 @dataclass
 class Book:
     tokens: list[str] = field(default_factory=list)
+    size: int = 0
+    """The number of tokens, for queries."""
+    is_odd: bool = False
+
+    def add(self, token: str) -> None:
+        self.tokens.append(token)
+        self.size = len(self.tokens)
+        self.is_odd = self.size % 2 == 1
 
 
 class Refused(InvocationFailed):
     """Its reason lists the tokens that the method has seen."""
 
 
+@index("size")
+@index("is_odd", "size")
 class Ledger(Actor[Book]):
     """Each method returns what it has seen, by key. ``on_turn`` is called with that in each turn."""
 
@@ -32,7 +42,7 @@ class Ledger(Actor[Book]):
 
     async def append(self, token: str) -> dict[str, list[str]]:
         seen = await self.read()
-        self.state.tokens.append(token)
+        self.state.add(token)
         return seen
 
     async def refuse(self, token: str) -> None:
@@ -51,7 +61,7 @@ class Ledger(Actor[Book]):
     async def _wait(self, token: str, seconds: float) -> None:
         self._on_turn((self.key, list(self.state.tokens)))
         await anyio.sleep(seconds)
-        self.state.tokens.append(token)
+        self.state.add(token)
 
     @transactional
     async def _append_both(self, token: str, other: str) -> None:

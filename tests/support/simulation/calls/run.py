@@ -27,6 +27,7 @@ def count(cluster):
         "waits": len(cluster.history.effects),
         "unlogged": cluster.unlogged,
         "batches": cluster.batches,
+        "rebuilds": cluster.rebuilds,
         "lives": sum(each.host.lives for each in cluster.voters),
         "disks": cluster.faults.lost_disks,
         "steps": cluster.wrong_clock.steps,
@@ -38,7 +39,8 @@ def run(seed, runs, say=print):
     summary = (
         "{done:,} calls done, {unchanged:,} without effect, {unknown:,} unknown; {reminders:,} reminders, {waits:,} "
         "waits; {unlogged:,} outcomes without an entry, {batches:,} batches; {lives:,} node starts, {disks:,} lost "
-        "disks, {steps:,} clock steps; strictly serializable, each call and each reminder once"
+        "disks, {steps:,} clock steps, {rebuilds:,} indexes rebuilt from a snapshot; "
+        "strictly serializable, each call and each reminder once"
     )
     return run_seeds(simulate, count, summary, seed, runs, say)
 
