@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
-from orbit_net._actors.client.reads import StateReads, watch_query
+from orbit_net._base.aio.failing_loops import checkpoint_failures
+from orbit_net._base.aio.lifecycle import Openable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
     from uuid import UUID
 
     from orbit_net._actors.classes.actor import Actor as Stateful
+    from orbit_net._actors.client.reads import Filters, ScanOptions
     from orbit_net._actors.client.reference import ActorRef
     from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._actors.replicated.states import GroupStates
@@ -22,7 +24,7 @@ Actor = TypeVar("Actor")
 State = TypeVar("State")
 
 
-class ActorAccess(StateReads):
+class ActorAccess(Openable):
     """The part of a node that calls and reads the actors of its Raft group."""
 
     @abstractmethod
@@ -64,8 +66,40 @@ class ActorAccess(StateReads):
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ActorNode.keys`."""
         return self._open_states().key_iterator(actor_type, prefix)
 
-    def _state_source(self) -> GroupStates:
-        return self._open_states()
+    # These are not inherited from StateReads, because a node without actors must not import their package.
+
+    @overload
+    async def get(
+        self, actor_type: type[Stateful[State]], key: Key | str | int | UUID | None = None
+    ) -> State | None: ...
+
+    @overload
+    async def get(self, actor_type: str, key: Key | str | int | UUID | None = None) -> Any: ...
+
+    @checkpoint_failures
+    async def get(self, actor_type: type | str, key: Key | str | int | UUID | None = None) -> Any:
+        """Return the state of one actor, or None if it is not stored. It reads and raises as :meth:`scan` does."""
+        return await self._open_states().reads().get(actor_type, key)
+
+    @overload
+    def scan(
+        self, actor_type: type[Stateful[State]], **options: Unpack[ScanOptions]
+    ) -> AsyncIterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, **options: Unpack[ScanOptions]) -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: type | str, **options: Unpack[ScanOptions]) -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over a type's keys and states at one instant; see :meth:`orbit_net.actors.ClusterClient.scan`.
+
+        Iterating raises :class:`StorageError` without a leader.
+        """
+        return self._open_states().reads().scan(actor_type, **options)
+
+    @checkpoint_failures
+    async def count(self, actor_type: type | str, **filters: Unpack[Filters]) -> int:
+        """Return the number of actors that a scan would yield; see :meth:`orbit_net.actors.ClusterClient.count`."""
+        return await self._open_states().reads().count(actor_type, **filters)
 
     @overload
     def watch(
@@ -98,4 +132,4 @@ class ActorAccess(StateReads):
 
         ``key`` selects one actor. With ``initial=False`` it yields only the changes after the iteration has started.
         """
-        return self._open_states().watch_iterator(watch_query(actor_type, prefix, key), initial=initial)
+        return self._open_states().watch_iterator(actor_type, prefix, key, initial=initial)

@@ -1,5 +1,6 @@
 """Queries of a client: on both kinds of node, and on nodes whose classes differ from its own."""
 
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from random import Random
 from typing import ClassVar
@@ -10,13 +11,15 @@ import pytest
 import orbit_net.sync
 from orbit_net._actors import state_service
 from orbit_net._actors.client import remote_states
+from orbit_net._base.aio.slices import Breaks
+from orbit_net._orbit_node.stores import sql
+from orbit_net._orbit_node.stores.backend import Unconfirmed
 from orbit_net.actors import Actor, connect, stored_as
 from orbit_net.client import Channel
-from orbit_net.errors import DecodeError
+from orbit_net.errors import DecodeError, StorageError
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.proto.orbit.node import ReadStatesRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
-from support.embedded_nodes import peers_named, running
 from support.group_actors import client_of, wallets
 from support.orders import KEYS, Details, IndexedOrder, Order, change_at_random, check_random_query, rows_of
 from support.replicated_nodes import bank, transfer
@@ -74,16 +77,65 @@ async def test_both_kinds_of_node_run_random_queries_for_a_client(tmp_path, filt
     assert filtered_here == []
 
 
+@pytest.fixture(params=["postgres", "etcd"])
+def sections(request):
+    """The configuration of a shared store."""
+    if request.param == "postgres":
+        return {"state": {"postgres": request.getfixturevalue("postgres_server").url("postgres")}}
+    return {"directory": {"kind": "etcd", "endpoints": [request.getfixturevalue("etcd_member").endpoint]}}
+
+
 @pytest.mark.release
-@pytest.mark.parametrize("store", ["postgres", "etcd"])
-async def test_orbit_node_runs_random_queries_on_a_shared_store(tmp_path, request, store):
-    if store == "postgres":
-        sections = {"state": {"postgres": request.getfixturevalue("postgres_server").url("postgres")}}
-    else:
-        sections = {"directory": {"kind": "etcd", "endpoints": [request.getfixturevalue("etcd_member").address]}}
+async def test_orbit_node_runs_random_queries_on_a_shared_store(tmp_path, sections):
     async with orbit_node(tmp_path, **sections) as node:
         await node.wait_ready()
         await check_random_queries([(node.actors, Order), (node.actors, IndexedOrder)], 15)
+
+
+async def test_scan_of_an_orbit_node_is_of_one_instant_although_calls_commit_between_its_pages(tmp_path, monkeypatch):
+    async def change_both_ends(_):
+        if not changed:
+            changed.append(True)
+            for key in "ac":
+                await node.actors.actor(Order, key).put(Details("later"))
+
+    changed = []
+    async with orbit_node(tmp_path) as node:
+        for key in "abc":
+            await node.actors.actor(Order, key).put(Details("first"))
+        monkeypatch.setattr(sql, "PAGE", 1)
+        monkeypatch.setattr(Breaks, "is_due", lambda _: True)
+        monkeypatch.setattr(Breaks, "take", change_both_ends)
+        assert await rows_of(node.actors) == [(key, Details("first")) for key in "abc"]
+        assert await node.actors.count(Order, where={"account": "later"}) == 2
+
+
+@pytest.mark.parametrize("durable", ["same", "later", "lost"])
+async def test_scan_of_an_orbit_node_shows_an_unconfirmed_record_only_once_it_is_durable(
+    tmp_path, monkeypatch, durable
+):
+    """PostgreSQL shows a commit whose wait for the standby was cancelled, and a failover may then undo it."""
+
+    async def unconfirmed(backend, after):
+        async with aclosing(snapshot(backend, after)) as pages:
+            async for page in pages:
+                yield [Unconfirmed(*record) for record in page]
+
+    async def confirm(backend, actors):
+        [record] = (await backend.read(actors)).values()
+        later = record._replace(version=record.version + 1, data=b"of another instant")
+        return {"same": {record.actor: record}, "later": {record.actor: later}, "lost": {}}[durable]
+
+    snapshot = sql.SqlBackend.snapshot
+    async with orbit_node(tmp_path) as node:
+        await node.actors.actor(Order, "a").put(Details("ann"))
+        monkeypatch.setattr(sql.SqlBackend, "snapshot", unconfirmed)
+        monkeypatch.setattr(sql.SqlBackend, "read_confirmed", confirm)
+        if durable == "lost":
+            with pytest.raises(StorageError, match="has lost a write of Order/a"):
+                await rows_of(node.actors)
+        else:
+            assert await rows_of(node.actors) == [("a", Details("ann"))]
 
 
 async def test_orbit_node_sends_no_receipts_and_no_arguments_of_reminders(tmp_path):
@@ -153,16 +205,14 @@ async def test_client_filters_by_itself_if_the_node_has_another_version_field_or
         assert await keys_of(nodes.nodes["a"], Doubled, where={"cents": 2}) == ["b"]
 
 
-async def test_client_prefers_the_node_that_has_its_class(tmp_path, filtered_here):
-    peers = peers_named("a", "b")
-
-    def node(name, kind):
-        return EmbeddedNode(name, peers, data=tmp_path / name, actors=[kind])
-
-    async with running([node("a", Bill), node("b", Bill)]) as (first, _):
-        await first.actor(Bill, "x").put(1)
-    async with running([node("a", Order), node("b", Doubled)]), connect([*peers.values()]) as client:
-        assert await keys_of(client, Doubled, where={"cents": 2}) == ["x"]
+async def test_client_prefers_the_node_that_has_its_schema_version(tmp_path, filtered_here):
+    async with wallets(tmp_path, actors=[Bill]) as nodes:
+        await nodes.nodes["a"].actor(Bill, "x").put(1)
+        await nodes.stop("c")
+        await nodes.start("c", actors=[Doubled])
+        async with client_of(nodes) as client:
+            assert await keys_of(client, Doubled, where={"cents": 2}) == ["x"]
+            assert await keys_of(client, Bill, where={"cents": 1}) == ["x"]
     assert filtered_here == []
 
 
@@ -238,7 +288,7 @@ async def test_watch_without_initial_states_reports_what_changed_while_its_node_
 
 
 async def test_replicated_participants_take_queries_by_key(tmp_path):
-    async with bank(tmp_path, "a") as nodes, client_of(nodes) as client:
+    async with bank(tmp_path) as nodes, client_of(nodes) as client:
         await nodes.nodes["a"].transactions.coordinator.transact(transfer(1))
         first, last = await rows_of(client, "Account")
         assert await rows_of(client, "Account", reverse=True, limit=1) == [last]

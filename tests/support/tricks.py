@@ -84,6 +84,7 @@ OWN_CLASSES = {
     "_base/public.py",
     "_actors/actor_type.py",
     "_actors/classes/definition.py",
+    "_actors/classes/records/fields.py",
     "_transports/common/model/frozen.py",
     "_rpc/codec/generators/compilation.py",
     "_rpc/codec/classes/deferred.py",

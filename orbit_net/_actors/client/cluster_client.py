@@ -28,7 +28,7 @@ from orbit_net._actors.client.remote_states import MAX_CONNECTIONS, RemoteStates
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.closing import run_close
-from orbit_net._base.aio.lifecycle import close_in_turn, opening
+from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.lru import BoundedDict
 from orbit_net._base.public import set_module
@@ -311,7 +311,7 @@ class _ClientCaller(Caller):
 
 
 @set_module("orbit_net.actors")
-class ClusterClient(StateReads):
+class ClusterClient(StateReads, Openable):
     """A client of a cluster's actors. Get one from :func:`connect`, and use it with ``async with``."""
 
     def __init__(self, targets: str | Sequence[str], **options: Any) -> None:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._base.aio.failing_loops import checkpoint_failures
-from orbit_net._base.aio.lifecycle import Openable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -54,7 +53,7 @@ def watch_query(actor_type: type | str, prefix: str, key: Key | str | int | UUID
     return query
 
 
-class StateReads(Openable):
+class StateReads(ABC):
     """Reads stored states without calling their actors."""
 
     @abstractmethod

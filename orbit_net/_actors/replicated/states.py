@@ -9,6 +9,7 @@ import anyio
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.pages import PAGE_ROWS, PAGE_TEXT, HeldPages
+from orbit_net._actors.client.reads import StateReads, watch_query
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.replicated.census import Census
 from orbit_net._actors.replicated.indexes import Index
@@ -28,6 +29,7 @@ from orbit_net.model import AddressableReference, NoKey, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from uuid import UUID
 
     from orbit_net._actors.classes.actor_class import ActorClass
     from orbit_net._actors.classes.records.queries import Filter, Query
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.group.client import SystemClient
     from orbit_net._transports.raft.node import RaftNode
     from orbit_net._transports.transactions.replicated.actors import ReplicatedActors
+    from orbit_net.model import Key
 
 _COPIES: Final = 8
 _SPARE_ROWS: Final = 1_000_000
@@ -122,6 +125,14 @@ class Changes:
         page = self._page
         self._page = []
         return page, self._is_current
+
+
+class _OwnReads(StateReads):
+    def __init__(self, states: GroupStates) -> None:
+        self._states = states
+
+    def _state_source(self) -> GroupStates:
+        return self._states
 
 
 class GroupStates:
@@ -290,9 +301,15 @@ class GroupStates:
         found, after = await self.page(actor_type, prefix, after)
         return [each.actor for each in found], after
 
-    def watch_iterator(self, query: Query, *, initial: bool) -> StateIterator:
+    def reads(self) -> StateReads:
+        """Return ``get()``, ``scan()`` and ``count()``."""
+        return _OwnReads(self)
+
+    def watch_iterator(
+        self, actor_type: type | str, prefix: str, key: Key | str | int | UUID | None, *, initial: bool
+    ) -> StateIterator:
         """Return the result of ``watch()``."""
-        return StateIterator(self.watch, query, self._resumes, initial=initial)
+        return StateIterator(self.watch, watch_query(actor_type, prefix, key), self._resumes, initial=initial)
 
     async def _resumes(self, error: Exception) -> bool:
         """Return whether a watch lacks a leader to start, and then pause. Raises if the node has stopped."""

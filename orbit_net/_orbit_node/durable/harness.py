@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.reads import StateReads
+from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._orbit_node.actor_node import ActorNode
 from orbit_net._orbit_node.settings import ActorSettings
@@ -35,7 +36,7 @@ _SWEEP_INTERVAL = 12 * 3_600.0
 
 
 @set_module("orbit_net.testing")
-class ActorCluster(StateReads):
+class ActorCluster(StateReads, Openable):
     """Runs actors without sockets or files. Its wall clock follows the event loop's, so it may be virtual.
 
     Args:

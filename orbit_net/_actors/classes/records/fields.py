@@ -204,7 +204,7 @@ def index(*fields: str) -> Callable[[Class], Class]:
         raise invalid_argument("fields", fields, 'the names of different fields, as in @index("account", "placed")')
 
     def mark(actor_class: Class) -> Class:
-        if not (isinstance(actor_class, type) and is_typed(actor_class)):
+        if not is_typed(actor_class):
             raise ConfigurationError(f"@index belongs on a subclass of Actor, not on {actor_class!r:.100}")
         setattr(actor_class, _INDEXES, (*vars(actor_class).get(_INDEXES, ()), fields))
         return actor_class
