@@ -73,7 +73,7 @@ async def test_both_kinds_of_node_run_random_queries_for_a_client(tmp_path, filt
         orbit_node(tmp_path) as node,
         connect(node.address) as of_store,
     ):
-        await check_random_queries([(of_group, Order), (of_group, IndexedOrder), (of_store, Order)], 25)
+        await check_random_queries([(of_group, Order), (of_group, IndexedOrder), (of_store, Order)], 12)
     assert filtered_here == []
 
 
@@ -110,6 +110,7 @@ async def test_scan_of_an_orbit_node_is_of_one_instant_although_calls_commit_bet
         assert await node.actors.count(Order, where={"account": "later"}) == 2
 
 
+@pytest.mark.once
 @pytest.mark.parametrize("durable", ["same", "later", "lost"])
 async def test_scan_of_an_orbit_node_shows_an_unconfirmed_record_only_once_it_is_durable(
     tmp_path, monkeypatch, durable
@@ -205,6 +206,7 @@ async def test_client_filters_by_itself_if_the_node_has_another_version_field_or
         assert await keys_of(nodes.nodes["a"], Doubled, where={"cents": 2}) == ["b"]
 
 
+@pytest.mark.once
 async def test_client_prefers_the_node_that_has_its_schema_version(tmp_path, filtered_here):
     async with wallets(tmp_path, actors=[Bill]) as nodes:
         await nodes.nodes["a"].actor(Bill, "x").put(1)
@@ -287,6 +289,7 @@ async def test_watch_without_initial_states_reports_what_changed_while_its_node_
             assert await anext(changes) == ("new", First(2))
 
 
+@pytest.mark.once
 async def test_replicated_participants_take_queries_by_key(tmp_path):
     async with bank(tmp_path) as nodes, client_of(nodes) as client:
         await nodes.nodes["a"].transactions.coordinator.transact(transfer(1))

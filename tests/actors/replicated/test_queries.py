@@ -21,7 +21,7 @@ pytestmark = pytest.mark.anyio
 both_engines = pytest.mark.parametrize("group", [True, False], ids=["group", "store"])
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 5))])
 async def test_random_queries_give_the_result_of_plain_python_with_and_without_an_index_and_on_a_store(
     actor_cluster, monkeypatch, seed
 ):

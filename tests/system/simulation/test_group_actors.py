@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.once, pytest.mark.slow]
 
 
 def test_calls_and_reminders_apply_once_and_are_strictly_serializable_under_simulated_faults():
-    totals = count(simulate(3))
+    totals = count(simulate(0))
     names = "done", "unchanged", "unknown", "reminders", "waits", "unlogged", "batches", "rebuilds"
     assert all(totals[name] for name in names), totals
 

@@ -51,7 +51,7 @@ class Clients:
             self._start(token, (), _scan)
             return
         if kind == "query":
-            self._start(token, (), partial(query, random.choice([None, False, True]), random.random() < 0.5))
+            self.start_query(token=token)
             return
         keys, method, arguments = {
             "append": ((key,), "append", [token]),
@@ -101,6 +101,11 @@ class Clients:
         token = self._new_token()
         keys, arguments = ((key,), [token]) if method == "append" else ((), [])
         self._start(token, keys, partial(_invoke, key, method, arguments, None, 8.0), member, host)
+
+    def start_query(self, member=None, token=None):
+        """Start a query that an index serves."""
+        work = partial(query, self._random.choice([None, False, True]), self._random.random() < 0.5)
+        self._start(token or self._new_token(), (), work, member)
 
     def _true_time(self):
         return self._cluster.epoch + self._world.now

@@ -26,6 +26,9 @@ from support.simulation.violation import InvariantViolation
 
 __all__ = ["Cluster"]
 
+_OUTRUN = 30
+"""Writes after which a leader with a low ``snapshot_threshold`` has compacted its log."""
+
 
 class ActorMember(Member):
     """A voter that runs the ledgers."""
@@ -83,6 +86,23 @@ class Faults(GroupFaults):
             self._uninformed = member.host
             self._cluster.clients.start_simple(self._random.choice(KEYS), "append", member)
             self.quiet_until = self.world.now + 1.5
+
+    def has_both_roles(self):
+        """Return whether a leader and a follower run."""
+        return bool(self._leaders()) and self.follower() is not None
+
+    def outrun(self):
+        """Cut a follower off until the leader has compacted the entries that it lacks, and then query it."""
+        clients, behind = self._cluster.clients, self.follower()
+        for leader in self._leaders()[:1]:
+            self.isolate(behind.host, 3.0)
+            self.world.after(2.9, self.strike, partial(self.reset, behind.host))  # or the entries would still arrive
+            for number in range(_OUTRUN):
+                delay = 2.5 * number / _OUTRUN
+                self.world.after(delay, clients.start_simple, self._random.choice(KEYS), "append", leader)
+            for delay in (3.0, 3.5, 4.5):
+                self.world.after(delay, clients.start_query, behind)
+            self.quiet_until = self.world.now + 4.5
 
     def ambush(self, host):
         victim, self._uninformed = self._uninformed, None
@@ -169,6 +189,7 @@ class Cluster(group.Cluster):
         self.faults = Faults(self)
         if random.random() < 0.5:
             self.faults.reinstate()
+        may_outrun = self.variant.snapshot_threshold < _OUTRUN
         while self.clients.started < requests:
             world.run(max(world.now, self.faults.quiet_until) + random.expovariate(1 / self.variant.pace))
             for _ in range(random.choice([1, 1, 2, 4])):
@@ -180,6 +201,9 @@ class Cluster(group.Cluster):
             if random.random() < 0.08:
                 world.run(world.now + 1)
                 random.choice([self.faults.overtake, self.faults.overtake, self.faults.hide_commit])()
+            elif may_outrun and self.clients.started > requests // 4 and self.faults.has_both_roles():
+                may_outrun = False
+                self.faults.outrun()
         self.faults.end()
         self.wrong_clock.correct()
         self.is_closed = True
