@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 
 if TYPE_CHECKING:
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._actors.classes.actor import Actor as Stateful
+    from orbit_net._actors.client.reads import Filters, ScanOptions
     from orbit_net._actors.client.reference import ActorRef
     from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._actors.replicated.states import GroupStates
@@ -64,34 +66,70 @@ class ActorAccess(Openable):
         """Iterate over the keys of the stored actors of a type; see :meth:`orbit_net.actors.ActorNode.keys`."""
         return self._open_states().key_iterator(actor_type, prefix)
 
-    @overload
-    def scan(self, actor_type: type[Stateful[State]], *, prefix: str = "") -> AsyncIterator[tuple[Any, State]]: ...
+    # These are not inherited from StateReads, because a node without actors must not import their package.
 
     @overload
-    def scan(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+    async def get(
+        self, actor_type: type[Stateful[State]], key: Key | str | int | UUID | None = None
+    ) -> State | None: ...
 
-    def scan(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
-        """Iterate over ``(key, state)`` for the stored actors of a type, in the order of :meth:`keys`.
+    @overload
+    async def get(self, actor_type: str, key: Key | str | int | UUID | None = None) -> Any: ...
 
-        All states are those of one instant, after every call that returned before the iteration began. It holds up no
-        call, and need not be closed. For the name of a class or of a replicated participant, the states are JSON.
+    @checkpoint_failures
+    async def get(self, actor_type: type | str, key: Key | str | int | UUID | None = None) -> Any:
+        """Return the state of one actor, or None if it is not stored. It reads and raises as :meth:`scan` does."""
+        return await self._open_states().reads().get(actor_type, key)
+
+    @overload
+    def scan(
+        self, actor_type: type[Stateful[State]], **options: Unpack[ScanOptions]
+    ) -> AsyncIterator[tuple[Any, State]]: ...
+
+    @overload
+    def scan(self, actor_type: str, **options: Unpack[ScanOptions]) -> AsyncIterator[tuple[Any, Any]]: ...
+
+    def scan(self, actor_type: type | str, **options: Unpack[ScanOptions]) -> AsyncIterator[tuple[Any, Any]]:
+        """Iterate over a type's keys and states at one instant; see :meth:`orbit_net.actors.ClusterClient.scan`.
+
         Iterating raises :class:`StorageError` without a leader.
         """
-        return self._open_states().scan_iterator(actor_type, prefix)
+        return self._open_states().reads().scan(actor_type, **options)
+
+    @checkpoint_failures
+    async def count(self, actor_type: type | str, **filters: Unpack[Filters]) -> int:
+        """Return the number of actors that a scan would yield; see :meth:`orbit_net.actors.ClusterClient.count`."""
+        return await self._open_states().reads().count(actor_type, **filters)
 
     @overload
     def watch(
-        self, actor_type: type[Stateful[State]], *, prefix: str = ""
+        self,
+        actor_type: type[Stateful[State]],
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
     ) -> AsyncIterator[tuple[Any, State | None]]: ...
 
     @overload
-    def watch(self, actor_type: str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]: ...
+    def watch(
+        self, actor_type: str, *, prefix: str = "", key: Key | str | int | UUID | None = None, initial: bool = True
+    ) -> AsyncIterator[tuple[Any, Any]]: ...
 
-    def watch(self, actor_type: type | str, *, prefix: str = "") -> AsyncIterator[tuple[Any, Any]]:
+    def watch(
+        self,
+        actor_type: type | str,
+        *,
+        prefix: str = "",
+        key: Key | str | int | UUID | None = None,
+        initial: bool = True,
+    ) -> AsyncIterator[tuple[Any, Any]]:
         """Iterate over ``(key, state)`` for the stored actors of a type, and then for each change.
 
         The state is None after a deletion. A slow reader skips states, but always gets an actor's last one. The changes
         of one transaction arrive one by one. It waits while the node has no leader, and raises once the node has
         stopped. A cancelled wait loses no change, and the iterator need not be closed.
+
+        ``key`` selects one actor. With ``initial=False`` it yields only the changes after the iteration has started.
         """
-        return self._open_states().watch_iterator(actor_type, prefix)
+        return self._open_states().watch_iterator(actor_type, prefix, key, initial=initial)

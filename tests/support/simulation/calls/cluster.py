@@ -8,13 +8,14 @@ from unittest import mock
 from zlib import crc32
 
 from orbit_net._actors.client import cluster_client
+from orbit_net._actors.replicated.indexes import Index
 from orbit_net._actors.replicated.rows import DUE
 from orbit_net._transports.group.state import unlogged_outcome
 from orbit_net._transports.raft.consensus import node_of
 from orbit_net._transports.raft.forwarding import core
 from orbit_net._transports.streams import session
 from orbit_net.node import EmbeddedNode
-from support.simulation.calls.clients import KEYS, Clients
+from support.simulation.calls.clients import KEYS, Clients, query
 from support.simulation.calls.history import History
 from support.simulation.calls.program import Ledger
 from support.simulation.group import cluster as group
@@ -24,6 +25,9 @@ from support.simulation.group.member import RAFT, Member
 from support.simulation.violation import InvariantViolation
 
 __all__ = ["Cluster"]
+
+_OUTRUN = 30
+"""Writes after which a leader with a low ``snapshot_threshold`` has compacted its log."""
 
 
 class ActorMember(Member):
@@ -83,6 +87,23 @@ class Faults(GroupFaults):
             self._cluster.clients.start_simple(self._random.choice(KEYS), "append", member)
             self.quiet_until = self.world.now + 1.5
 
+    def has_both_roles(self):
+        """Return whether a leader and a follower run."""
+        return bool(self._leaders()) and self.follower() is not None
+
+    def outrun(self):
+        """Cut a follower off until the leader has compacted the entries that it lacks, and then query it."""
+        clients, behind = self._cluster.clients, self.follower()
+        for leader in self._leaders()[:1]:
+            self.isolate(behind.host, 3.0)
+            self.world.after(2.9, self.strike, partial(self.reset, behind.host))  # or the entries would still arrive
+            for number in range(_OUTRUN):
+                delay = 2.5 * number / _OUTRUN
+                self.world.after(delay, clients.start_simple, self._random.choice(KEYS), "append", leader)
+            for delay in (3.0, 3.5, 4.5):
+                self.world.after(delay, clients.start_query, behind)
+            self.quiet_until = self.world.now + 4.5
+
     def ambush(self, host):
         victim, self._uninformed = self._uninformed, None
         if victim is None or self._over:
@@ -118,6 +139,8 @@ class Cluster(group.Cluster):
         self.unlogged = 0
         self.batches = 0
         """The outcomes without an entry, and the messages with several calls, that nodes have received."""
+        self.rebuilds = 0
+        """The indexes that a snapshot has replaced after they were built."""
         self.epoch = None
         """The right wall clock at the simulation's time 0."""
 
@@ -140,6 +163,12 @@ class Cluster(group.Cluster):
             self.batches += len(messages) > 1
             return messages
 
+        def count_rebuild(index):
+            self.rebuilds += bool(vars(index).get("_by_row"))
+            clear(index)
+
+        clear = Index._clear
+        self._stack.enter_context(mock.patch.object(Index, "_clear", count_rebuild))
         invocations_in = session.invocations_in
         self._stack.enter_context(mock.patch.object(core, "unlogged_outcome", count_unlogged))
         self._stack.enter_context(mock.patch.object(session, "invocations_in", count_batch))
@@ -160,6 +189,7 @@ class Cluster(group.Cluster):
         self.faults = Faults(self)
         if random.random() < 0.5:
             self.faults.reinstate()
+        may_outrun = self.variant.snapshot_threshold < _OUTRUN
         while self.clients.started < requests:
             world.run(max(world.now, self.faults.quiet_until) + random.expovariate(1 / self.variant.pace))
             for _ in range(random.choice([1, 1, 2, 4])):
@@ -171,6 +201,9 @@ class Cluster(group.Cluster):
             if random.random() < 0.08:
                 world.run(world.now + 1)
                 random.choice([self.faults.overtake, self.faults.overtake, self.faults.hide_commit])()
+            elif may_outrun and self.clients.started > requests // 4 and self.faults.has_both_roles():
+                may_outrun = False
+                self.faults.outrun()
         self.faults.end()
         self.wrong_clock.correct()
         self.is_closed = True
@@ -189,4 +222,9 @@ async def _flush(member):
 
 
 async def _read_all(member):
-    return {key: book.tokens async for key, book in member.node.scan(Ledger)}
+    """Return the tokens of each actor, which the member's indexes must have too."""
+    stored = {key: book.tokens async for key, book in member.node.scan(Ledger)}
+    indexed = await query(False, False, member.node) | await query(True, True, member.node)
+    if indexed != stored or await member.node.count(Ledger, order_by="size") != len(stored):
+        raise InvariantViolation(f"the indexes of {member.name} have {indexed}, and its table has {stored}")
+    return stored
