@@ -9,7 +9,14 @@ from typing import Any
 from orbit_net._base.validation import invalid_argument
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
-from orbit_net._transports.common.wal.folders import ACTOR_CLASSES, NODE, check_folder, raft_folder, transaction_folder
+from orbit_net._transports.common.wal.folders import (
+    ACTOR_CLASSES,
+    NODE,
+    RESTORING,
+    check_folder,
+    raft_folder,
+    transaction_folder,
+)
 from orbit_net.errors import ConfigurationError, StorageError
 
 
@@ -20,7 +27,7 @@ class DataFolder:
         self.path = _path_of(data)
         self.transactions = transaction_folder(self.path)
         self.raft = raft_folder(self.path)
-        self.restoring = self.path / ".restoring.json"
+        self.restoring = self.path / RESTORING
         """The file that exists while a backup is restored."""
         self.classes = self.path / ACTOR_CLASSES
         """The file that lists the actor classes which the node has run."""

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.store import SCHEMAS
 from orbit_net._node.type_kinds import record_classes
-from orbit_net._operations.backup.raft_log import write_restored_log
+from orbit_net._operations.backup.raft_log import with_bumped_token, write_restored_log
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder
@@ -26,15 +26,16 @@ from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
 from orbit_net._transports.transactions.storage.hosts import GROUP, GROUP_LOG_ID, Host, write_hosts
 from orbit_net._transports.transactions.storage.marks import PINNED, write_mark
 from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.proto.orbit.node import SnapshotHead
 from orbit_net.raft import Membership
 
 if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
     from pathlib import Path
 
     from orbit_net._node.folder import DataFolder
-    from orbit_net._operations.backup.embedded import EmbeddedBackup
+    from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors
     from orbit_net.model import NodeId
-    from orbit_net.proto.orbit.node import SnapshotHead
 
 _UNKNOWN_PATH: Final = "the path that 'orbit-net snapshot restore' was given"
 
@@ -50,15 +51,29 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
     _prepare(folder)
     _write_votes(backup, node, folder.transactions / "votes", bump)
     if backup.raft is not None and str(node) in backup.raft.voters:
-        _write_raft(backup, backup.raft, node, folder.raft, bump)
-        record_classes(folder, _classes_in(backup))
+        _write_raft(backup.checksum, backup.raft, with_bumped_token(backup.snapshot, bump), node, folder.raft, bump)
+        record_classes(folder, _classes_in(backup.system.table))
     write_mark(folder.restoring, None)
 
 
-def _classes_in(backup: EmbeddedBackup) -> set[str]:
-    """Return the actor classes that the saved group has recorded."""
+def restore_voter(
+    group: MovedActors, voters: Collection[NodeId], node: NodeId, folder: DataFolder, *, bump: int
+) -> None:
+    """Write the folder of one of the ``voters`` of a new group. Raises :class:`StorageError`."""
+    names = sorted(map(str, voters))
+    # Nodes that were given different voters get different cluster IDs, and so refuse each other.
+    checksum = group.checksum + repr(names).encode()
+    _prepare(folder)
+    write_hosts(folder.transactions / "votes", {})
+    _write_raft(checksum, SnapshotHead(voters=names), group.snapshot, node, folder.raft, bump)
+    record_classes(folder, _classes_in(group.schema_rows))
+    write_mark(folder.restoring, None)
+
+
+def _classes_in(rows: Iterable[str]) -> set[str]:
+    """Return the actor classes that a group with these rows has recorded."""
     start = RECORD + SCHEMAS
-    return {unquote(row.removeprefix(start)) for row in backup.system.table if row.startswith(start)}
+    return {unquote(row.removeprefix(start)) for row in rows if row.startswith(start)}
 
 
 def _prepare(folder: DataFolder) -> None:
@@ -74,13 +89,13 @@ def _prepare(folder: DataFolder) -> None:
         raise StorageError(f"failed to create {folder.path}: {error}") from error
 
 
-def _digest(backup: EmbeddedBackup, bump: int, name: str) -> bytes:
-    return sha256(backup.checksum + f"{bump} {name}".encode()).digest()
+def _digest(checksum: bytes, bump: int, name: str) -> bytes:
+    return sha256(checksum + f"{bump} {name}".encode()).digest()
 
 
 def _new_id(backup: EmbeddedBackup, bump: int, name: str) -> int:
     """Return a positive number of 63 bits."""
-    return 1 + (int.from_bytes(_digest(backup, bump, name)[:8]) >> 1)
+    return 1 + (int.from_bytes(_digest(backup.checksum, bump, name)[:8]) >> 1)
 
 
 class _GivenId(Random):
@@ -113,6 +128,8 @@ def _write_votes(backup: EmbeddedBackup, node: NodeId, path: Path, bump: int) ->
     write_hosts(path, hosts)
 
 
-def _write_raft(backup: EmbeddedBackup, head: SnapshotHead, node: NodeId, path: Path, bump: int) -> None:
-    members = replace(Membership.of(head.voters), cluster=restored_id(_digest(backup, bump, GROUP)))
-    write_restored_log(path, node, Snapshot(head.index + bump, head.term + 1, members, backup.snapshot), bump=bump)
+def _write_raft(
+    checksum: bytes, head: SnapshotHead, data: Iterable[bytes], node: NodeId, path: Path, bump: int
+) -> None:
+    members = replace(Membership.of(head.voters), cluster=restored_id(_digest(checksum, bump, GROUP)))
+    write_restored_log(path, node, Snapshot(head.index + bump, head.term + 1, members, data))

@@ -93,8 +93,8 @@ def orbit_node(folder):
 
 
 @pytest.mark.parametrize("has_actors", [True, False], ids=["actors", "participants"])
-async def test_orbit_node_refuses_the_folder_and_the_backup_of_a_group(cli, tmp_path, has_actors):
-    backup, config = str(tmp_path / "backup"), tmp_path / "a.toml"
+async def test_orbit_node_refuses_the_folder_of_a_group_also_a_restored_one(cli, tmp_path, has_actors):
+    backup = str(tmp_path / "backup")
     async with (wallets if has_actors else bank)(tmp_path, "a") as nodes:
         if has_actors:
             await nodes.nodes["a"].actor(Wallet, "ann").deposit(ONE)
@@ -103,11 +103,7 @@ async def test_orbit_node_refuses_the_folder_and_the_backup_of_a_group(cli, tmp_
         await cli("backup", nodes.peers["a"], backup)
         await nodes.stop()
         cli.options = []
-        config.write_text('[node]\nname = "a"\ndata = "new"\n[peers]\na = "127.0.0.1:1"\nb = "127.0.0.1:2"\n')
-        status, output = await cli.attempt("snapshot restore", backup, f"--config={config}")
-        assert (status, "configures an OrbitNode" in output, (tmp_path / "new").exists()) == (1, True, False)
-        config.write_text('[node]\nname = "a"\ndata = "new"\n')
-        await cli("snapshot restore", backup, f"--config={config}")
+        await cli("snapshot restore", backup, "--name=a", f"--data={tmp_path / 'new'}")
         for folder in ("a", "new"):
             with pytest.raises(ConfigurationError, match="of an EmbeddedNode"):
                 await orbit_node(tmp_path / folder).open()

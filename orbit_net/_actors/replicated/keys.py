@@ -1,4 +1,4 @@
-"""Turns the idempotency key of an actor's call into one of the Raft group. No I/O."""
+"""Turns the idempotency key of an actor's call into one of the Raft group, and converts its receipt. No I/O."""
 
 from __future__ import annotations
 
@@ -7,9 +7,14 @@ from typing import TYPE_CHECKING, Any
 from orbit_net._actors.classes.encoding.conversion import visiting
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
 from orbit_net._actors.classes.records.fingerprint import Fingerprint
+from orbit_net._actors.classes.records.receipts import KEY_RETENTION, Receipt, kept_result
 from orbit_net._actors.classes.turn import tagged
 from orbit_net._actors.state.ids import id_of
+from orbit_net._base.strict_json import read_own_json, write_unicode_json
 from orbit_net._transports.common.idempotency import ACTOR_KEYS, DEFAULT_TTL, IdempotencyKey
+from orbit_net._transports.group.entries import DIGESTS
+from orbit_net._transports.group.receipts import Receipt as GroupReceipt
+from orbit_net._transports.group.receipts import without_result
 from orbit_net.errors import Overloaded
 
 if TYPE_CHECKING:
@@ -21,6 +26,37 @@ if TYPE_CHECKING:
     from orbit_net.model import AddressableReference
 
 
+def key_name(actor: str, key: str) -> str:
+    """Return the group's name for a key of the actor with this ID."""
+    return f"{ACTOR_KEYS}{actor} {key}"
+
+
+def read_key_name(name: str) -> tuple[str, str]:
+    """Invert :func:`key_name`."""
+    actor, _, key = name.removeprefix(ACTOR_KEYS).partition(" ")  # no ID has a space
+    return actor, key
+
+
+def record_receipt(receipt: GroupReceipt, lag: int) -> Receipt:
+    """Return a receipt of a group as an actor's record has it. The group's key time is ``lag`` behind the clock."""
+    text, _, digests = receipt.result.partition(DIGESTS)
+    outcome = read_own_json(text) if text else None
+    result = kept_result(outcome) if isinstance(outcome, str) else None  # any other stands for an evicted result
+    return Receipt(int(receipt.expires) - KEY_RETENTION + lag, receipt.fingerprint, result, None, digests)
+
+
+def group_receipt(name: str, receipt: Receipt) -> GroupReceipt:
+    """Return a receipt of an actor's record for the key ``name`` of a new group, whose key time has no lag."""
+    # That of a nested call has all its digests in the note, or none if 0.2.0 has stored it.
+    first, *further = f"{receipt.request} {receipt.note}".split() or [""]
+    result = write_unicode_json(receipt.result)
+    if further:
+        result += DIGESTS + " ".join(further)
+    if receipt.result is None:
+        result = without_result(name, result)
+    return GroupReceipt(first, receipt.at + DEFAULT_TTL, 0, result)
+
+
 class CallKeys:
     """The keys of the calls that a member with ``classes`` receives."""
 
@@ -30,7 +66,7 @@ class CallKeys:
 
     def key_of(self, reference: AddressableReference, method: str, arguments: str, header: Header) -> IdempotencyKey:
         """Return the key of a call that has one. Raises :class:`Overloaded` if only another voter can compute it."""
-        name = f"{ACTOR_KEYS}{id_of(reference)} {header.key}"  # no ID has a space
+        name = key_name(id_of(reference), header.key)
         found = self._fingerprint(reference, method, arguments, header)
         if found is None:  # the call will fail, and so leave the key unused
             return IdempotencyKey(name, "", DEFAULT_TTL)

@@ -57,6 +57,23 @@ class EmbeddedBackup:
         return figures | {"hosted_states": sum(len(stored.states) for _, stored in self.sections.values())}
 
 
+@dataclass(frozen=True, slots=True)
+class MovedActors:
+    """The actors of a backup of ``OrbitNode`` instances, as the first state of a group.
+
+    Args:
+        checksum: Identifies the file.
+        snapshot: The data of the group's snapshot. It can be read once.
+        schema_rows: The rows in that snapshot that have the schemas of classes.
+        summary: The figures for an operator.
+    """
+
+    checksum: bytes
+    snapshot: Iterable[bytes]
+    schema_rows: Sequence[str]
+    summary: Mapping[str, int]
+
+
 def collect_embedded(checksum: bytes, parts: Iterable[StatePart]) -> EmbeddedBackup:
     """Return the backup with these parts, the first of which starts a section. Raises :class:`DecodeError`."""
     sections: list[tuple[EmbeddedSection, list[bytes]]] = []

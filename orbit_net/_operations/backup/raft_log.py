@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -20,14 +19,13 @@ if TYPE_CHECKING:
     from orbit_net.raft import Snapshot
 
 
-def write_restored_log(folder: Path, node: NodeId, snapshot: Snapshot, *, bump: int) -> None:
-    """Write a log that has only ``snapshot``, with ``bump`` for its tokens. Blocks, and raises :class:`StorageError`.
+def write_restored_log(folder: Path, node: NodeId, snapshot: Snapshot) -> None:
+    """Write a log that has only ``snapshot``. Blocks, and raises :class:`StorageError`.
 
     Each restore of one file starts with the same cluster ID, and other voters may have continued from an earlier one.
     The node is therefore a newcomer, as after a lost disk: it elects no leader without them all. That leader replaces
     the ID.
     """
-    snapshot = replace(snapshot, data=_with_bumped_token(snapshot.data, bump))
     state = HardState(snapshot.term, newcomer=len(snapshot.membership.voters) > 1)
     with closing(DurableStorage(folder)) as storage:
         storage.load()
@@ -35,7 +33,8 @@ def write_restored_log(folder: Path, node: NodeId, snapshot: Snapshot, *, bump: 
         storage.persist(state, snapshot, ())
 
 
-def _with_bumped_token(data: Iterable[bytes], bump: int) -> Iterable[bytes]:
+def with_bumped_token(data: Iterable[bytes], bump: int) -> Iterable[bytes]:
+    """Return a snapshot's data, in which the next token of a lock is above those that were issued since."""
     system, rest = drain(read_section(data))
     system.table.update(bumped_token(system.table, bump))
     return chain(section_of(system, has_machine=rest is not None), rest or ())

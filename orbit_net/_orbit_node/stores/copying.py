@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -29,7 +30,7 @@ from orbit_net._orbit_node.stores.identity import IDENTITY, Identity, read_ident
 from orbit_net.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
 
     from orbit_net._actors.state.store import Record
     from orbit_net._orbit_node.stores.batching import BatchedStore
@@ -85,7 +86,7 @@ async def _finish_filling(target: BatchedStore, replaces: Mapping[str, int | Non
     return await update_identity(target, finished)
 
 
-async def _insert(target: BatchedStore, records: Sequence[Record]) -> None:
+async def _insert(target: BatchedStore, records: Iterable[Record]) -> None:
     """Write the records that are missing. Their fencing tokens restart at 0: the new cluster issues its own."""
 
     async def insert_one(record: Record) -> None:
@@ -101,11 +102,12 @@ async def _insert(target: BatchedStore, records: Sequence[Record]) -> None:
                 raise StorageError(f"{record.actor} was changed in {target.backend.name}: stop its nodes") from None
             await target.commit([Write(record.actor, found.version, found.fence, record.data, record.due, found.due)])
 
-    for start in range(0, len(records), PAGE):
-        await gather(insert_one, zip(records[start : start + PAGE]))
+    rest = iter(records)
+    while page := list(islice(rest, PAGE)):
+        await gather(insert_one, zip(page))
 
 
-async def fill(target: BatchedStore, records: Sequence[Record]) -> Identity:
+async def fill(target: BatchedStore, records: Iterable[Record]) -> Identity:
     """Write the records of a backup into a store that has passed :func:`check_target`, and return its identity."""
     await _start_filling(target)
     await _insert(target, records)

@@ -89,6 +89,12 @@ def wall_time_in(metadata: Mapping[str, Any]) -> int | None:
     return int(text) if _TIME.fullmatch(text) else None
 
 
+def lag_in(row: str | None) -> int:
+    """Return the milliseconds by which the key time is behind the wall clock, given the text of :data:`LAG_ROW`."""
+    lag, _ = _read(row)
+    return lag
+
+
 def _monotonic() -> int:
     return int(current_backend().clock() * 1_000)
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.records.document import expecting_document, parse_record
 from orbit_net._actors.classes.records.reminders import read_reminders
-from orbit_net._actors.state.store import Conflict, Due, Write
+from orbit_net._actors.state.store import Conflict, Due, Record, Write
 
 if TYPE_CHECKING:
     from orbit_net._actors.state.store import StateStore
@@ -33,6 +33,12 @@ MARK: Final = "#clock"
 """The ID of the record. No actor's ID starts with ``#``."""
 BEYOND: Final = 1 << 62
 """The record's ``due`` is the time plus this, so it is the last entry of the index and is never due."""
+_DATA: Final = b'{"format":1}'
+
+
+def mark_record(time: int) -> Record:
+    """Return the record that marks a time, for a new store."""
+    return Record(MARK, 0, 0, _DATA, BEYOND + time)
 
 
 async def read_mark(store: StateStore) -> int:
@@ -47,7 +53,7 @@ async def write_mark(store: StateStore, now: int, *, replacing: int) -> None:
     version, due = (0, None) if record is None else (record.version, record.due)
     if (due or BEYOND) - BEYOND == replacing:
         with suppress(Conflict):
-            await store.commit([Write(MARK, version, 0, b'{"format":1}', BEYOND + now, due)])
+            await store.commit([Write(MARK, version, 0, _DATA, BEYOND + now, due)])
 
 
 async def is_stranded(store: StateStore, actor: str, now: int) -> bool:

@@ -416,7 +416,8 @@ class Receipts(NamedTuple):
 
     def with_success(self, header: Header, fingerprint: Fingerprint | None, result: str, now: int) -> Receipts:
         """Return the receipts after a call that succeeded."""
-        kept, receipts = result if len(result) <= MAX_RESULT and result.isascii() else _kept(result), self
+        kept = result if len(result) <= MAX_RESULT and result.isascii() else kept_result(result)
+        receipts = self
         if fingerprint is not None:
             if header.derived:  # 0.2.0 expects no digest there
                 receipt = Receipt(now, "", kept, None, f"{fingerprint.request} {fingerprint.digests}".strip())
@@ -467,7 +468,7 @@ def _is_same_call(receipt: Receipt, header: Header, fingerprint: Fingerprint) ->
     return fingerprint.matches(str(receipt.request), receipt.note)
 
 
-def _kept(result: str) -> str | None:
+def kept_result(result: str) -> str | None:
     """Return a result as it is, since its whitespace has its tags, or None if it is too large to keep."""
     return result if size_of(result) <= MAX_RESULT else None
 

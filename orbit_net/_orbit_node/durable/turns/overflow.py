@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Final
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.records.document import expecting_document
 from orbit_net._actors.classes.records.receipts import KEY_RETENTION, Table, receipts_in
-from orbit_net._actors.state.store import Conflict, Write
+from orbit_net._actors.state.store import Conflict, Record, Write
 from orbit_net._base.aio.gather import gather
 from orbit_net._base.strict_json import read_json
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from orbit_net._actors.classes.records.receipts import Receipt
-    from orbit_net._actors.state.store import Record, StateStore
+    from orbit_net._actors.state.store import StateStore
 
 BUCKETS: Final = "#keys/"
 """The start of each bucket's ID."""
@@ -44,11 +44,23 @@ def _hash(text: str) -> str:
     return blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
 
 
+def buckets_of(actor: str) -> str:
+    """Return the start of the IDs of an actor's buckets."""
+    return f"{BUCKETS}{_hash(actor)}/"
+
+
 def _bucket(actor: str, path: str) -> str:
-    return f"{BUCKETS}{_hash(actor)}/{path}"
+    return buckets_of(actor) + path
 
 
-def _read(record: Record) -> dict[str, Receipt]:
+def _by_path(receipts: Mapping[str, Receipt], depth: int) -> dict[str, dict[str, Receipt]]:
+    by_path: dict[str, dict[str, Receipt]] = {}
+    for key, receipt in receipts.items():
+        by_path.setdefault(_hash(key)[:depth], {})[key] = receipt
+    return by_path
+
+
+def read_bucket(record: Record) -> dict[str, Receipt]:
     """Return all receipts of a bucket. Raises :class:`Mismatch`."""
     try:
         with expecting_document():
@@ -75,16 +87,14 @@ async def find(store: StateStore, actor: str, key: str, now: int) -> Receipt | N
         record = await store.load(_bucket(actor, digits[:depth]))
         if record is None:
             break
-        if (receipt := _unexpired(_read(record), now).get(key)) is not None:
+        if (receipt := _unexpired(read_bucket(record), now).get(key)) is not None:
             return receipt
     return None
 
 
 async def keep(store: StateStore, actor: str, receipts: Mapping[str, Receipt], now: int, depth: int = 1) -> None:
     """Copy committed receipts to an actor's buckets. Raises :class:`Mismatch`, and the errors of the store."""
-    by_path: dict[str, dict[str, Receipt]] = {}
-    for key, receipt in receipts.items():
-        by_path.setdefault(_hash(key)[:depth], {})[key] = receipt
+    by_path = _by_path(receipts, depth)
 
     async def keep_below(path: str) -> None:
         if rest := await _fill(store, _bucket(actor, path), by_path[path], now):
@@ -97,15 +107,10 @@ async def _fill(store: StateStore, bucket: str, receipts: Mapping[str, Receipt],
     """Add receipts to a bucket until it is full, and return the others."""
     for _ in range(_ATTEMPTS):
         record = await store.load(bucket)
-        stored = {} if record is None else _read(record)
-        kept, rest = _unexpired(stored, now), {}
+        stored = {} if record is None else read_bucket(record)
+        kept = _unexpired(stored, now)
         size = len(record.data) if record is not None and len(kept) == len(stored) else Table.of(kept).size
-        for key, receipt in receipts.items():
-            if key in kept or size < _FULL:
-                kept[key] = receipt
-                size += Table.of({key: receipt}).size
-            else:
-                rest[key] = receipt
+        rest = _add(kept, size, receipts)
         try:
             if kept != stored:
                 await store.commit([Write(bucket, 0 if record is None else record.version, 0, _data(kept))])
@@ -115,8 +120,29 @@ async def _fill(store: StateStore, bucket: str, receipts: Mapping[str, Receipt],
     raise Conflict(f"another writer keeps changing {bucket}")
 
 
+def _add(kept: dict[str, Receipt], size: int, receipts: Mapping[str, Receipt]) -> dict[str, Receipt]:
+    """Add receipts to those of a bucket of ``size`` bytes until it is full, and return the others."""
+    rest = {}
+    for key, receipt in receipts.items():
+        if key in kept or size < _FULL:
+            kept[key] = receipt
+            size += Table.of({key: receipt}).size
+        else:
+            rest[key] = receipt
+    return rest
+
+
+def new_buckets(actor: str, receipts: Mapping[str, Receipt], depth: int = 1) -> Iterator[Record]:
+    """Yield the buckets with these receipts, for an actor that has none yet."""
+    for path, some in _by_path(receipts, depth).items():
+        kept: dict[str, Receipt] = {}
+        rest = _add(kept, 0, some)
+        yield Record(_bucket(actor, path), 0, 0, _data(kept))
+        yield from new_buckets(actor, rest, depth + 1)
+
+
 async def remove_expired(store: StateStore, record: Record, now: int) -> None:
     """Remove a bucket's expired receipts. Raises :class:`Mismatch`, and the errors of the store."""
-    stored = _read(record)
+    stored = read_bucket(record)
     if (kept := _unexpired(stored, now)) != stored:
         await store.commit([Write(record.actor, record.version, 0, _data(kept))])

@@ -12,6 +12,7 @@ import anyio
 from orbit_net._actors.state.store import Write, is_actor
 from orbit_net._orbit_node.etcd.client import end_of
 from orbit_net._orbit_node.keyspace.core.commands import encode_request
+from orbit_net._orbit_node.node.backup.record_file import RecordFile
 from orbit_net._orbit_node.node.store.backend import StoreKind, new_store, state_keys, store_kind
 from orbit_net._orbit_node.stores.backend import check_format
 from orbit_net._orbit_node.stores.copying import check_target, fill
@@ -23,7 +24,7 @@ from orbit_net.proto.etcdserverpb import DeleteRangeRequest
 from orbit_net.proto.orbit.node import SnapshotHead
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable
 
     from orbit_net._actors.state.store import Record
     from orbit_net._orbit_node.node.backup.content import Backup
@@ -45,25 +46,26 @@ def prepare_actors(backup: Backup, config: NodeConfig) -> tuple[Backup, Callable
     any other store and returns the store's new identity. Raises :class:`ConfigurationError` and :class:`StorageError`.
     """
     keys = state_keys(config)
-    records = _from_keyspace(backup, keys) if backup.actors is None else backup.actors
-    records = [record for record in records if record.actor != IDENTITY]
+    records = from_keyspace(backup, keys) if backup.actors is None else backup.actors
+    has_records = any(record.actor != IDENTITY for record in records)
     if store_kind(config) is StoreKind.KEYSPACE:
         if backup.actors is not None:
             keyspace = _with_records(backup.keyspace or Keyspace(), keys, records)
             backup = replace(backup, keyspace=keyspace, raft=backup.raft or SnapshotHead(keyspace=True))
-        if records and backup.keyspace is not None:
+        if has_records and backup.keyspace is not None:
             identity = Identity(sha256(backup.checksum).hexdigest()[:16])  # the same on every node
             stored = backup.keyspace.versions.get(keys.actors + IDENTITY.encode())
             write = Write(IDENTITY, 0 if stored is None else stored.mod_revision, 0, identity.encode())
             backup.keyspace.apply(0, encode_request(keys.transaction([write])))
             return backup, lambda: identity
-    elif records:
+    elif has_records:
         anyio.run(_check, config, records)
         return backup, partial(anyio.run, _write, config, records)
     return backup, lambda: None
 
 
-def _from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
+def from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
+    """Return the records in a backup's key space. Raises :class:`ConfigurationError` and :class:`StorageError`."""
     if backup.keyspace is None:
         return []
     versions = backup.keyspace.versions
@@ -78,16 +80,17 @@ def _from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
     return records
 
 
-def _with_records(keyspace: Keyspace, keys: StateKeys, records: Sequence[Record]) -> Keyspace:
+def _with_records(keyspace: Keyspace, keys: StateKeys, records: Iterable[Record]) -> Keyspace:
     keyspace.apply(0, encode_request(DeleteRangeRequest(key=keys.root, range_end=end_of(keys.root))))
     keyspace.apply(0, encode_request(keys.mark()))
     for record in records:
-        keyspace.apply(0, encode_request(keys.transaction([Write(record.actor, 0, 0, record.data, record.due)])))
+        if record.actor != IDENTITY:
+            keyspace.apply(0, encode_request(keys.transaction([Write(record.actor, 0, 0, record.data, record.due)])))
     return keyspace
 
 
-async def _check(config: NodeConfig, records: Sequence[Record]) -> None:
-    by_actor = {record.actor: record for record in records}
+async def _check(config: NodeConfig, records: list[Record] | RecordFile) -> None:
+    by_actor = records if isinstance(records, RecordFile) else {record.actor: record for record in records}
 
     async def load(actor: str) -> Record | None:
         return by_actor.get(actor)
@@ -96,6 +99,6 @@ async def _check(config: NodeConfig, records: Sequence[Record]) -> None:
         await check_target(store, load)
 
 
-async def _write(config: NodeConfig, records: Sequence[Record]) -> Identity:
+async def _write(config: NodeConfig, records: Iterable[Record]) -> Identity:
     async with new_store(config) as store:
         return await fill(store, records)

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
+    from orbit_net._operations.backup.file import BackupFile
+    from orbit_net._orbit_node.node.backup.record_file import RecordFile
     from orbit_net.model import AddressableReference, NodeId
 
 
@@ -54,7 +56,7 @@ class Backup:
     keyspace: Keyspace | None = None
     system: SystemState = field(default_factory=SystemState)
     snapshot: list[bytes] = field(default_factory=list)
-    actors: list[Record] | None = None
+    actors: list[Record] | RecordFile | None = None
     unsharded: bool = False
 
     @property
@@ -69,16 +71,21 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
     Raises :class:`OSError`, and :class:`DecodeError` for a file that is damaged, of a newer format, or no backup.
     """
     with open_backup(path, progress) as file:
-        if file.parts is None:
-            return Backup(file.checksum, raft=SnapshotHead(keyspace=True), keyspace=read_backup(path))
-        if file.is_of_embedded:
+        if file.parts is not None and file.is_of_embedded:
             return collect_embedded(file.checksum, file.parts)
-        backup = Backup(file.checksum)
-        _collect(backup, file.parts)
+        return collect_backup(path, file, [])
+
+
+def collect_backup(path: Path, file: BackupFile, actors: list[Record] | RecordFile) -> Backup:
+    """Read an open file that is not of ``EmbeddedNode`` instances. Its actors' records are added to ``actors``."""
+    if file.parts is None:
+        return Backup(file.checksum, raft=SnapshotHead(keyspace=True), keyspace=read_backup(path))
+    backup = Backup(file.checksum)
+    _collect(backup, file.parts, actors)
     return backup
 
 
-def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
+def _collect(backup: Backup, parts: Iterator[StatePart], actors: list[Record] | RecordFile) -> None:
     views, chunks = [], list[list[bytes]]()
     for part in parts:
         if part.view is not None:
@@ -87,8 +94,8 @@ def _collect(backup: Backup, parts: Iterator[StatePart]) -> None:
         elif part.raft is not None:
             backup.raft = part.raft
         elif part.actors is not None:
-            backup.actors = backup.actors or []
-            backup.actors += (Record(one.actor, 0, 0, one.data, one.due) for one in part.actors.records)
+            backup.actors = actors
+            actors.extend(Record(one.actor, 0, 0, one.data, one.due) for one in part.actors.records)
         elif part.records and chunks:
             chunks[-1].append(part.records)
         else:

@@ -10,7 +10,7 @@ from pathlib import Path
 from secrets import randbits
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._operations.backup.raft_log import write_restored_log
+from orbit_net._operations.backup.raft_log import with_bumped_token, write_restored_log
 from orbit_net._orbit_node.etcd.fencing import decode_offset
 from orbit_net._orbit_node.homes.core import UNKNOWN, merge_states
 from orbit_net._orbit_node.homes.record import Home, Record
@@ -88,8 +88,8 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             data: Iterable[bytes] = backup.snapshot
             if backup.keyspace is not None:
                 data = chain(section_of(backup.system, has_machine=True), _renewed(backup.keyspace, config, bump))
-            snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, data)
-            write_restored_log(folder / "raft", node, snapshot, bump=bump)
+            snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, with_bumped_token(data, bump))
+            write_restored_log(folder / "raft", node, snapshot)
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
         store.save(Record(fresh=True) if backup.unsharded else record)
     return len(states)

@@ -14,6 +14,7 @@ from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.store import is_actor
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
+from orbit_net._operations.backup.file import BackupFile, open_backup
 from orbit_net._orbit_node.node.backup.actor_records import count_actors
 from orbit_net._orbit_node.node.backup.content import Backup, read_any_backup
 from orbit_net._tools.cli.failure import CommandError
@@ -102,9 +103,22 @@ def _delete_abandoned(file: Path) -> None:
 
 def read_file(file: Path) -> Backup | EmbeddedBackup:
     """Verify and read a backup. Raises :class:`CommandError` and :class:`DecodeError`."""
+    with _reading(file) as progress:
+        return read_any_backup(file, progress.update)
+
+
+@contextmanager
+def opened(file: Path) -> Iterator[BackupFile]:
+    """Verify a backup, and give its parts as they are read. Raises like :func:`read_file`."""
+    with _reading(file) as progress, open_backup(file, progress.update) as source:
+        yield source
+
+
+@contextmanager
+def _reading(file: Path) -> Iterator[Progress]:
     try:
         with Progress("verifying") as progress:
-            return read_any_backup(file, progress.update)
+            yield progress
     except OSError as error:
         raise CommandError(f"{file} cannot be read: {error.strerror or error}") from error
 

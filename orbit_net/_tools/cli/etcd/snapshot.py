@@ -1,6 +1,8 @@
 """``orbit-net snapshot``: save a cluster's key-value store, and check and restore backups."""
 
 import json as json_format
+from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
@@ -10,16 +12,19 @@ import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
-from orbit_net._node.restore import restore_embedded
-from orbit_net._operations.backup.embedded import EmbeddedBackup
-from orbit_net._orbit_node.node.backup.content import Backup
+from orbit_net._node.restore import restore_embedded, restore_voter
+from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors, collect_embedded
+from orbit_net._orbit_node.node.backup.content import collect_backup
+from orbit_net._orbit_node.node.backup.from_group import from_group
+from orbit_net._orbit_node.node.backup.record_file import has_sqlite, record_file
 from orbit_net._orbit_node.node.backup.recovery import BUMP
 from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
 from orbit_net._orbit_node.node.backup.revisions import with_bumped_revision
-from orbit_net._orbit_node.node.store.backend import StoreKind, store_kind
+from orbit_net._orbit_node.node.backup.to_group import to_group
+from orbit_net._orbit_node.node.store.backend import store_kind
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, opened, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
@@ -81,68 +86,114 @@ def restore(
     config: ConfigFile = None,
     name: Annotated[str | None, typer.Option(help="The name of an EmbeddedNode, in place of --config.")] = None,
     data: Annotated[Path | None, typer.Option(metavar="FOLDER", help="The data folder of that node.")] = None,
+    voters: Annotated[
+        str | None, typer.Option(metavar="A,B,C", help="The voters of its group, for a backup of OrbitNodes.")
+    ] = None,
     bump_revision: Bump = BUMP,
     json: Json = False,
 ) -> None:
     """Restore a file of 'backup' or 'snapshot save' into the empty data folder of a stopped node.
 
-    Run it for every node, with the same file, release and --bump-revision, and then start them. Their addresses may
-    differ from those of the saved cluster, and for OrbitNodes also their names and number. Durable actors go to the
-    node's state store, which must be empty.
+    --config restores an OrbitNode, and --name with --data an EmbeddedNode. Either takes the actors of the other kind of
+    node, with their reminders and idempotency keys. An OrbitNode's state store must be empty.
+
+    Run it for every node, with the same file, release, --voters and --bump-revision, and then start them. Their
+    addresses may differ from those of the saved cluster. So may their names and number, unless a group's backup is
+    restored into a group.
 
     Example::
 
         orbit-net snapshot restore cluster.backup --config a.toml
         orbit-net snapshot restore group.backup --name a --data data/a
+        orbit-net snapshot restore cluster.backup --name a --data data/a --voters a,b,c
     """
-    backup = read_file(file)
-    if isinstance(backup, EmbeddedBackup):
-        _restore_embedded(backup, *_embedded_node(config, name, data), bump=bump_revision, json=json)
-    elif name is None and data is None:
-        _restore_orbit_node(backup, NodeConfig.load(config), bump=bump_revision, json=json)
-    else:
+    if name is None and data is None and voters is None:
+        _restore_orbit_node(file, NodeConfig.load(config), bump=bump_revision, json=json)
+        return
+    if name is None or data is None:
+        raise CommandError("an EmbeddedNode needs both --name and --data; for an OrbitNode, pass only --config")
+    node = NodeId(name)
+    folder = DataFolder(data)
+    known = _restore_embedded(file, node, folder, _voters_in(voters, node), bump=bump_revision)
+    _print_restored(node.key, str(folder.path), known, json=json)
+
+
+def _voters_in(option: str | None, node: NodeId) -> set[NodeId] | None:
+    if option is None:
+        return None
+    names = [name.strip() for name in option.split(",")]
+    if "" in names or len(set(names)) < len(names):
+        raise CommandError("--voters must list each name once, with commas between them, as in --voters a,b,c")
+    if node.key not in names:
+        raise CommandError(f"--voters must include {node.key}: a node that is no voter needs no restore")
+    return set(map(NodeId, names))
+
+
+def _restore_embedded(
+    file: Path, node: NodeId, folder: DataFolder, voters: set[NodeId] | None, *, bump: int
+) -> Mapping[str, int]:
+    """Write the folder of an ``EmbeddedNode``, and return the figures of the backup."""
+    with ExitStack() as stack:
+        with opened(file) as source:
+            backup: EmbeddedBackup | MovedActors
+            if source.parts is not None and source.is_of_embedded:
+                backup = collect_embedded(source.checksum, source.parts)
+            elif voters is None:
+                raise CommandError(
+                    f"{file} is no backup of EmbeddedNode instances. To move its actors into a group, name all voters "
+                    "of that, as in --voters a,b,c. For an OrbitNode, pass --config in place of --name and --data"
+                )
+            else:
+                backup = stack.enter_context(to_group(file, source))
+        with Progress(f"writing {folder.path}"):
+            if isinstance(backup, MovedActors):
+                assert voters is not None
+                restore_voter(backup, voters, node, folder, bump=bump)
+                return backup.summary
+            _check_same_voters(backup, voters)
+            snapshot = with_bumped_revision(backup.snapshot, bump)
+            restore_embedded(replace(backup, snapshot=snapshot), node, folder, bump=bump)
+            return summary(backup)
+
+
+def _check_same_voters(backup: EmbeddedBackup, voters: set[NodeId] | None) -> None:
+    saved = set() if backup.raft is None else set(map(NodeId.parse, backup.raft.voters))
+    if voters is not None and voters != saved:
+        names = ",".join(sorted(voter.key for voter in saved)) or "none"
         raise CommandError(
-            f"{file} is no backup of EmbeddedNode instances: pass --config in place of --name and --data"
+            f"a backup of EmbeddedNode instances keeps its voters ({names}): restore it without --voters, and then "
+            "add or remove nodes"
         )
 
 
-def _embedded_node(config: Path | None, name: str | None, data: Path | None) -> tuple[NodeId, DataFolder]:
-    if name is not None and data is not None:
-        return NodeId(name), DataFolder(data)
-    if name is None and data is None and config is not None:
-        node = NodeConfig.load(config)
-        if node.peers or store_kind(node) is not StoreKind.SQLITE:
-            raise CommandError(
-                f"this is a backup of EmbeddedNode instances, but {config} configures an OrbitNode, which would start "
-                "without its actors. Nothing was restored. For an EmbeddedNode, pass its --name and its --data folder"
-            )
-        if node.folder is not None:
-            return node.node_id, DataFolder(node.folder)
-    raise CommandError("this is a backup of EmbeddedNode instances: pass one node's --name and its --data folder")
-
-
-def _restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *, bump: int, json: bool) -> None:
-    with Progress(f"writing {folder.path}"):
-        snapshot = with_bumped_revision(backup.snapshot, bump)
-        restore_embedded(replace(backup, snapshot=snapshot), node, folder, bump=bump)
-    _print_restored(node.key, str(folder.path), summary(backup), json=json)
-
-
-def _print_restored(name: str, folder: str | None, known: dict[str, int], *, json: bool) -> None:
+def _print_restored(name: str, folder: str | None, known: Mapping[str, int], *, json: bool) -> None:
     if json:
         print(json_format.dumps({"node": name, "folder": folder, **known}))
     else:
         print(printable(f"Restored {name} in {folder}: {as_line(known)}"))
 
 
-def _restore_orbit_node(backup: Backup, node: NodeConfig, *, bump: int, json: bool) -> None:
-    with Progress(f"writing {node.folder}"):
-        states = restore_folder(backup, node, bump=bump)
-    known = summary(backup) | {"states": states}
+def _restore_orbit_node(file: Path, node: NodeConfig, *, bump: int, json: bool) -> None:
+    with ExitStack() as stack:
+        with opened(file) as source:
+            if source.parts is not None and source.is_of_embedded:
+                if node.folder is None:
+                    raise CommandError(
+                        f"{file} is a backup of EmbeddedNode instances: pass one node's --name and its --data folder, "
+                        "or the --config of an OrbitNode that has node.data"
+                    )
+                backup = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
+            else:
+                backup = collect_backup(file, source, stack.enter_context(record_file()) if has_sqlite() else [])
+        with Progress(f"writing {node.folder}"):
+            states = restore_folder(backup, node, bump=bump)
+        known = summary(backup) | {"states": states}
     _print_restored(node.node_id.key, node.folder, known, json=json)
     if json:
         return
     if "actors" in known:
         print(f"The actors are in the state store that this configuration selects: {store_kind(node).name.lower()}")
+    if source.is_of_embedded:
+        print("This is now the folder of an OrbitNode. To restore an EmbeddedNode, pass --name and --data instead")
     if not (backup.sections or backup.unsharded):
         print("The file has no transactional state. If the program has any, run 'orbit-net members accept-loss'")

@@ -34,6 +34,8 @@ _HARMLESS: Final = re.compile(r"\..*|lost\+found|Thumbs\.db|desktop\.ini|System 
 _SHOWN: Final = 5
 ACTOR_CLASSES: Final = ".actors.json"
 """The file in which the voter of a Raft group lists its actor classes."""
+RESTORING: Final = ".restoring.json"
+"""The file that exists while a backup is restored into the folder of an ``EmbeddedNode``."""
 HOSTS: Final = ".hosts.json"
 """The file beside a vote log that lists the hosts of participants. An ``OrbitNode`` has ``homes/`` for that."""
 
