@@ -9,14 +9,18 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
+from orbit_net.actors import Actor
 from orbit_net.security import ClusterSecret, ClusterSecurity
 from orbit_net.sync import connect
 from support.embedded_nodes import peers_named
+from support.postgres_server import postgres
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.once, pytest.mark.slow, pytest.mark.posix("the page's commands are for a POSIX shell")]
@@ -35,6 +39,35 @@ SECOND_VERSION = """(Actor[Purse]):
     schema_version = 2
     upgrade_steps = {1: lambda data: {"cents": data.pop("balance"), **data}}
 """
+WITH_REMINDERS = """(Actor[Purse]):
+    async def read(self) -> int:
+        return self.state.balance
+
+    async def plan(self, is_for_group: bool) -> None:
+        self.set_reminder(f"monthly {is_for_group}", self._bonus, is_for_group, every=30 * 86_400)
+        self.set_reminder("bonus", self._bonus, is_for_group, after=0)
+
+    async def _bonus(self, is_for_group: bool) -> None:
+        if is_for_group != ("NODE" in os.environ):
+            raise InvocationFailed("it is for the other kind of node, and so stays pending")
+        self.state.balance += 1_000
+
+"""
+
+
+@dataclass
+class Purse:
+    balance: int = 0
+
+
+class Wallet(Actor[Purse]):
+    """The methods of the program's class with ``WITH_REMINDERS``, for a client."""
+
+    async def deposit(self, amount: int) -> int: ...
+
+    async def read(self) -> int: ...
+
+    async def plan(self, is_for_group: bool) -> None: ...
 
 
 def procedure(title):
@@ -63,12 +96,25 @@ class Operator:
         """Run the next commands of the section, and return the output of the last."""
         return [self.run(self.commands.pop(0)) for _ in range(count)][-1]
 
+    def _with_ports(self, text):
+        return re.sub(r"10\.0\.0\.(\d):7300", lambda found: self._addresses["abcd"[int(found[1]) - 1]], text)
+
+    def configure_orbit_nodes(self):
+        """Write the page's file for each node, with a new database."""
+        server = self._cleanup.enter_context(postgres(fsync="off"))
+        text = self._with_ports(re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1])
+        text = text.replace("postgresql://orbit@db.example.com/bank", server.url(server.new_database()))
+        for name in "abc":
+            (self.folder / f"{name}.toml").write_text(text.replace('a"\n', f'{name}"\n', 2), "utf-8")
+
     def run(self, line):
-        line = re.sub(r"10\.0\.0\.(\d):7300", lambda found: self._addresses["abcd"[int(found[1]) - 1]], line)
+        line = self._with_ports(line)
         if exported := re.match(r"export (\w+)=", line):
             self._environment[exported[1]] = self._shell(f'{line}; printf %s "${exported[1]}"')
         elif started := re.fullmatch(r"NODE=(\w) python app\.py", line):
             self.start(started[1])
+        elif started := re.fullmatch(r"orbit-net serve \S+ --config (\w)\.toml", line):
+            self._launch(started[1], line.split(), self._environment)
         else:
             return self._shell(line)
         return ""
@@ -84,14 +130,18 @@ class Operator:
         return self.run(f"orbit-net {command} --plaintext --as-node {name} {self._addresses[name]} {arguments}")
 
     def start(self, name):
-        process = subprocess.Popen([sys.executable, "app.py"], cwd=self.folder, env={**self._environment, "NODE": name})
+        self._launch(name, [sys.executable, "app.py"], {**self._environment, "NODE": name})
+
+    def _launch(self, name, command, environment):
+        process = subprocess.Popen(command, cwd=self.folder, env=environment)
         self.nodes[name] = self._cleanup.enter_context(process)
         self._cleanup.callback(process.kill)
 
-    def stop(self, name):
-        process = self.nodes.pop(name)
-        process.terminate()
-        assert process.wait(4 * HANG) == 0
+    def stop(self, names):
+        processes = [self.nodes.pop(name) for name in names]
+        for process in processes:
+            process.terminate()
+        assert [process.wait(4 * HANG) for process in processes] == [0] * len(names)
 
     def restart(self, name):
         self.stop(name)
@@ -114,21 +164,21 @@ class Operator:
         """Check that the group accepts a write, and that each node has all values."""
         value = len(self.values) + 1
         key = f"check{value}"
-        with self._connect(min(self.nodes)) as cluster:
+        with self.connect(min(self.nodes)) as cluster:
             assert cluster.ref("Wallet", key).invoke("deposit", amount=value) == value
         self.values[key] = value
         if self.has_state_machine:
             self.ask("kv put", min(self.nodes), f"{key} {value}")
             self.stored[key] = str(value)
         for name in self.nodes:
-            with self._connect(name) as cluster:
+            with self.connect(name) as cluster:
                 wallets = cluster.scan("Wallet", prefix="check")
                 assert {key: sum(state.values()) for key, state in wallets} == self.values  # in either version
             if self.has_state_machine:
                 lines = self.ask("kv get", name, "check --prefix").splitlines()
                 assert dict(zip(lines[::2], lines[1::2], strict=True)) == self.stored
 
-    def _connect(self, name):
+    def connect(self, name):
         secret = ClusterSecret(*self._environment["ORBIT_NET_SECURITY_SECRETS"].split(","))
         return connect(self._addresses[name], security=ClusterSecurity(secret=secret))
 
@@ -286,11 +336,47 @@ def rotate(operator):
         operator.run(f"ORBIT_NET_SECURITY_SECRETS={old} orbit-net members list --plaintext --as-node a 10.0.0.1:7300")
 
 
+@procedure("Move to OrbitNodes, and back")
+def move(operator):
+    def pay():
+        with operator.connect("b") as cluster:
+            return [cluster.actor(Wallet, key, idempotency_key=order).deposit(7) for key, order in payments]
+
+    def balances():
+        with operator.connect("c") as cluster:
+            return {key: cluster.actor(Wallet, key).read() for key in cluster.keys(Wallet)}
+
+    def monthly():
+        reminders = json.loads(operator.ask("state show", "a", "Wallet/ann --json"))["reminders"]
+        return {name: one for name, one in reminders.items() if name != "bonus"}
+
+    operator.edit_program("(Actor[Purse]):\n", WITH_REMINDERS)
+    for name in "abc":
+        operator.restart(name)
+    operator.configure_orbit_nodes()
+    payments = []
+    for is_for_group in (False, True):
+        payments += [(key, f"order {len(payments) + number}") for key in ("ann", "zoë & co", 7) for number in range(5)]
+        results = pay()
+        with operator.connect("a") as cluster:
+            cluster.actor(Wallet, "ann").plan(is_for_group)
+        expected, schedules = balances(), monthly()
+        expected["ann"] += 1_000
+        operator.next()
+        operator.stop("abc")
+        operator.next(6)
+        deadline = time.monotonic() + 4 * HANG
+        while balances()["ann"] < expected["ann"] and time.monotonic() < deadline:
+            time.sleep(0.2)
+        assert pay() == results
+        assert (balances(), monthly()) == (expected, schedules)
+
+
 def test_each_section_with_commands_has_a_procedure():
     assert {title for title, commands in SECTIONS.items() if commands} <= PROCEDURES.keys() <= SECTIONS.keys()
 
 
-APART = ["Add a state machine", "Rotate the secret"]
+APART = ["Add a state machine", "Rotate the secret", "Move to OrbitNodes, and back"]
 """Each runs on a new group, to keep the other run short."""
 RUNS = {
     "in order": [title for title in PROCEDURES if title not in APART],

@@ -131,6 +131,7 @@ class Moves:
             status, output = await self.restore_voter(root, name, ",".join(names))
             assert status == 0, output
         async with bank(root, names, **{"participants": None, "actors": self.classes, **options}) as nodes:
+            self.peers = nodes.peers
             yield nodes.nodes["a"]
             await self.save(nodes.peers["a"])
 
@@ -151,7 +152,7 @@ async def total_of(actors, till):
 async def keyed_calls(actors, name):
     """Make calls of each kind that has another receipt, and return their results."""
     results = [await add_once(actors, name, ODD_KEY), await add_once(actors, name, "decimal", "1.50")]
-    results += [await add_once(actors, name, f"wide {number}", size=8_000) for number in range(4)]
+    results += [await add_once(actors, name, f"wide {number}", size=4_000) for number in range(4)]
     results.append(await add_once(actors, 7, name))
     results.append(await actors.actor(Till, f"{name} only read", idempotency_key="read").read())
     await actors.actor(Till, f"{name} payer", idempotency_key="pay").pay(name)
@@ -228,15 +229,15 @@ async def test_large_results_are_dropped_but_their_keys_stay_also_beside_the_lar
     async def repeat(actors):
         with pytest.raises(SaveInDoubt):
             await add_once(actors, "large", "huge", size=20_000)
-        assert {key: await add_once(actors, "large", key, size=8_000) for key in results} == results
+        assert {key: await add_once(actors, "large", key, size=4_000) for key in results} == results
         assert await total_of(actors, "large") == 1 + len(results)
 
     async with moves.group() as group:
         await group.actor(Till, "large").pad(524_000)
         await add_once(group, "large", "huge", size=20_000)
-        results = {key: await add_once(group, "large", key, size=8_000) for key in "abcdef"}
+        results = {key: await add_once(group, "large", key, size=4_000) for key in "abcdef"}
     async with moves.orbit_node() as actors:
-        results |= {key: await add_once(actors, "large", key, size=8_000) for key in "ghij"}
+        results |= {key: await add_once(actors, "large", key, size=4_000) for key in "ghij"}
         await repeat(actors)
     assert b'{"format":2,' in moves.backup.read_bytes()  # some receipts are in an archive
     async with moves.group() as group:
@@ -333,7 +334,7 @@ async def test_key_value_store_of_a_group_is_refused_unless_it_is_empty(moves):
         await add_once(group, "ann", "key")
         values = ReplicatedKeyValue(group.raft)
         await values.put("greeting", 1)
-        await moves.save(group.address)
+        await moves.save(moves.peers["a"])
         assert "key-value store" in await refusal_of_orbit_node(moves)
         await values.delete("greeting")
     async with moves.orbit_node() as actors:

@@ -28,6 +28,7 @@ from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, open
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
+from orbit_net.errors import ConfigurationError
 from orbit_net.model import NodeId
 from orbit_net.node import NodeConfig
 from orbit_net.proto.etcdserverpb import SnapshotRequest
@@ -108,7 +109,7 @@ def restore(
         orbit-net snapshot restore cluster.backup --name a --data data/a --voters a,b,c
     """
     if name is None and data is None and voters is None:
-        _restore_orbit_node(file, NodeConfig.load(config), bump=bump_revision, json=json)
+        _restore_orbit_node(file, config, bump=bump_revision, json=json)
         return
     if name is None or data is None:
         raise CommandError("an EmbeddedNode needs both --name and --data; for an OrbitNode, pass only --config")
@@ -173,15 +174,23 @@ def _print_restored(name: str, folder: str | None, known: Mapping[str, int], *, 
         print(printable(f"Restored {name} in {folder}: {as_line(known)}"))
 
 
-def _restore_orbit_node(file: Path, node: NodeConfig, *, bump: int, json: bool) -> None:
+def _configured(config: Path | None, *, is_of_embedded: bool) -> NodeConfig:
+    try:
+        return NodeConfig.load(config)
+    except ConfigurationError as error:
+        if config is not None or not is_of_embedded:
+            raise
+        raise CommandError(
+            "this is a backup of EmbeddedNode instances: pass one node's --name and its --data folder, or the --config "
+            f"of an OrbitNode. The environment configures none: {error}"
+        ) from error
+
+
+def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: bool) -> None:
     with ExitStack() as stack:
         with opened(file) as source:
+            node = _configured(config, is_of_embedded=source.is_of_embedded)
             if source.parts is not None and source.is_of_embedded:
-                if node.folder is None:
-                    raise CommandError(
-                        f"{file} is a backup of EmbeddedNode instances: pass one node's --name and its --data folder, "
-                        "or the --config of an OrbitNode that has node.data"
-                    )
                 backup = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
             else:
                 backup = collect_backup(file, source, stack.enter_context(record_file()) if has_sqlite() else [])
