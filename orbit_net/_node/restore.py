@@ -20,6 +20,7 @@ from orbit_net._operations.backup.raft_log import with_bumped_token, write_resto
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.directory import make_directory
 from orbit_net._transports.common.wal.folders import NODE, check_folder
+from orbit_net._transports.group.tokens import TOKEN_ROW
 from orbit_net._transports.raft.core.messages import Snapshot
 from orbit_net._transports.raft.core.restored_id import restored_id
 from orbit_net._transports.transactions.placement.custody import OfflineVoteLog
@@ -51,7 +52,10 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
     _prepare(folder)
     _write_votes(backup, node, folder.transactions / "votes", bump)
     if backup.raft is not None and str(node) in backup.raft.voters:
-        _write_raft(backup.checksum, backup.raft, with_bumped_token(backup.snapshot, bump), node, folder.raft, bump)
+        data: Iterable[bytes] = backup.snapshot
+        if TOKEN_ROW in backup.system.table:  # without locks, that spares a second copy of the table
+            data = with_bumped_token(data, bump)
+        _write_raft(backup.checksum, backup.raft, data, node, folder.raft, bump)
         record_classes(folder, _classes_in(backup.system.table))
     write_mark(folder.restoring, None)
 

@@ -344,7 +344,10 @@ def move(operator):
 
     def balances():
         with operator.connect("c") as cluster:
-            return {key: cluster.actor(Wallet, key).read() for key in cluster.keys(Wallet)}
+            return {key: cluster.actor(Wallet, key).read() for key in (*payers, *operator.values)}
+
+    def stored():
+        return [json.loads(line)["id"] for line in operator.ask("state list", "a", "Wallet --json").splitlines()]
 
     def monthly():
         reminders = json.loads(operator.ask("state show", "a", "Wallet/ann --json"))["reminders"]
@@ -354,13 +357,15 @@ def move(operator):
     for name in "abc":
         operator.restart(name)
     operator.configure_orbit_nodes()
+    payers = "ann", "zoë & co", 7
     payments = []
     for is_for_group in (False, True):
-        payments += [(key, f"order {len(payments) + number}") for key in ("ann", "zoë & co", 7) for number in range(5)]
+        payments += [(key, f"order {len(payments) + number}") for key in payers for number in range(5)]
         results = pay()
         with operator.connect("a") as cluster:
             cluster.actor(Wallet, "ann").plan(is_for_group)
-        expected, schedules = balances(), monthly()
+        expected, schedules, actors = balances(), monthly(), stored()
+        assert len(actors) == len(expected)
         expected["ann"] += 1_000
         operator.next()
         operator.stop("abc")
@@ -369,7 +374,7 @@ def move(operator):
         while balances()["ann"] < expected["ann"] and time.monotonic() < deadline:
             time.sleep(0.2)
         assert pay() == results
-        assert (balances(), monthly()) == (expected, schedules)
+        assert (balances(), monthly(), stored()) == (expected, schedules, actors)
 
 
 def test_each_section_with_commands_has_a_procedure():

@@ -24,8 +24,10 @@ import pytest
 from orbit_net._orbit_node.node.backup.content import read_any_backup
 from orbit_net._orbit_node.node.backup.recovery import restore
 from orbit_net.actors import connect
+from orbit_net.cli import main
 from orbit_net.errors import InvocationFailed, SaveInDoubt
-from orbit_net.node import NodeConfig, OrbitNode
+from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
+from support.embedded_nodes import peers_named
 from support.etcd_server import free_ports
 from support.releases import COMMITS
 from support.stored_actors import ACTORS, KEYS, MESSAGE, TEA, VALUE, Proto, Purse, Shelf, Wallet, described
@@ -98,7 +100,7 @@ async def assert_state(client):
     assert await client.actor(Wallet, "ann").add(100) == 101
 
 
-async def assert_idempotency_keys(client):
+async def assert_idempotency_keys(client, failure="on purpose"):
     def keyed(key, wallet="keys"):
         return client.actor(Wallet, wallet, idempotency_key=key)
 
@@ -111,7 +113,7 @@ async def assert_idempotency_keys(client):
         await keyed("large").large()
     with pytest.raises(InvocationFailed):
         await keyed("first").add(11)
-    with pytest.raises(InvocationFailed, match="on purpose"):
+    with pytest.raises(InvocationFailed, match=failure):
         await keyed("failed").give_then_fail("other")
     purses = [await client.actor(Wallet, key).get() for key in ("keys", "other", "deleted")]
     assert purses == [Purse(24), Purse(6), Purse()]
@@ -151,3 +153,18 @@ async def test_actor_backup_of_an_earlier_release_restores_to_another_kind_of_st
     [config] = configure(target, tmp_path / "restored", raft=source.startswith("keyspace"))
     await anyio.to_thread.run_sync(restore, read_any_backup(data / source / "cluster.backup"), config)
     await assert_whole([config], late=0)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("source", NODES)
+async def test_actor_backup_of_an_earlier_release_restores_into_a_raft_group(data, tmp_path, source):
+    options = "--name=a", f"--data={tmp_path / 'a'}", "--voters=a"
+    command = ["snapshot", "restore", str(data / source / "cluster.backup"), *options]
+    assert await anyio.to_thread.run_sync(main, command) == 0
+    with anyio.fail_after(HANG):
+        async with EmbeddedNode("a", peers_named("a"), data=tmp_path / "a", actors=ACTORS) as node:
+            await node.wait_ready()
+            await assert_state(node)
+            await assert_idempotency_keys(node, failure="outside a transaction")
+            while not (await node.actor(Wallet, "failing").get()).fired:
+                await anyio.sleep(0.05)

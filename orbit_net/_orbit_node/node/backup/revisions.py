@@ -30,11 +30,13 @@ def bump_revision(keyspace: Keyspace, bump: int, *, prefix: bytes = b"") -> None
 
 def with_bumped_revision(snapshot: Sequence[bytes], bump: int) -> Sequence[bytes]:
     """Return a Raft snapshot's data after :func:`bump_revision`, or unchanged if it is another state machine's."""
-    system, rest = drain(read_section(snapshot))
     keyspace = Keyspace()
     *_, end = keyspace.snapshot_pieces()
     # A subclass may have appended data of its own, which a plain key space would drop.
-    if rest is None or not b"".join(snapshot[-len(end) :]).endswith(end):
+    if not b"".join(snapshot[-len(end) :]).endswith(end):
+        return snapshot
+    system, rest = drain(read_section(snapshot))
+    if rest is None:
         return snapshot
     try:
         for _ in keyspace.restore_pieces(rest):
