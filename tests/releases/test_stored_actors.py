@@ -15,7 +15,6 @@ For each store, each archive has the data folders of killed nodes and ``cluster.
 """
 
 import json
-import time
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
@@ -31,7 +30,7 @@ from support.embedded_nodes import peers_named
 from support.etcd_server import free_ports
 from support.releases import COMMITS
 from support.stored_actors import ACTORS, KEYS, MESSAGE, TEA, VALUE, Proto, Purse, Shelf, Wallet, described
-from support.stored_data import unpack
+from support.stored_data import unpack, wall_clock_at
 from support.timeouts import HANG
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once, pytest.mark.slow]
@@ -46,13 +45,11 @@ def anyio_backend():
 
 
 @pytest.fixture(params=COMMITS.values())
-def data(request, tmp_path, monkeypatch):
+def data(request, tmp_path):
     """A data set, an hour after it was written: its idempotency keys are valid, and some reminders are overdue."""
     folder = unpack(f"{request.param}-actors", tmp_path) / "state"
-    real = time.time
-    shift = json.loads((folder / "manifest.json").read_text("utf-8"))["written"] + 3_600 - real()
-    monkeypatch.setattr(time, "time", lambda: real() + shift)
-    return folder
+    with wall_clock_at(json.loads((folder / "manifest.json").read_text("utf-8"))["written"] + 3_600):
+        yield folder
 
 
 @pytest.fixture
