@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.state.ids import actor_of, id_of
 from orbit_net._actors.state.listing import MAX_PAGE, list_actors
+from orbit_net._actors.state.loads import Batch, Row
 from orbit_net._actors.state.store import MAX_ID
 from orbit_net._base.strict_json import read_json
 from orbit_net.errors import ConfigurationError, StorageError
@@ -27,10 +28,13 @@ from orbit_net.proto.orbit.node import (
     ListActorsResponse,
     ListedActor,
     ListedReminder,
+    LoadStatesRequest,
+    LoadStatesResponse,
     MigrateStateRequest,
     MigrateStateResponse,
     ReadStatesRequest,
     ReadStatesResponse,
+    RejectedActor,
     RepairStateRequest,
     RepairStateResponse,
 )
@@ -43,6 +47,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
     from orbit_net._actors.state.listing import Listed
+    from orbit_net._actors.state.loads import Loaded
     from orbit_net._actors.state.store import Record, StateStore
     from orbit_net.model import AddressableReference, NodeId
 
@@ -80,6 +85,9 @@ class StateKeeper(Protocol):
 
     async def repair(self, reference: AddressableReference, repair: Repair) -> Outcome:
         """Apply a repair."""
+
+    async def load(self, batch: Batch) -> Loaded:
+        """Store a batch of actors. Raises :class:`StorageError` and :class:`ConfigurationError`."""
 
 
 class StateService(StateServiceBase):
@@ -284,6 +292,31 @@ class StateService(StateServiceBase):
         except GRPCError as error:
             return error.message or error.status.name
         return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
+
+    def _check_loader(self) -> None:
+        self._check_reader()
+
+    async def load_states(self, request: LoadStatesRequest) -> LoadStatesResponse:
+        """Store a batch of actors, and log who did."""
+        self._check_loader()
+        batch = Batch(
+            [Row(one.id, one.json) for one in request.actors],
+            replace=request.replace,
+            check_only=request.check_only,
+            dropped_fields=frozenset(request.dropped_fields),
+            ignore_reminders=request.ignore_reminders,
+        )
+        try:
+            with _recorded():
+                loaded = await self._keeper.load(batch)
+        except StorageError as error:
+            raise GRPCError(Status.UNAVAILABLE, f"failed to load actors: {error}") from error
+        if loaded.written:
+            _log.info("a client at %s has loaded %d actors", current_call().peer, loaded.written)
+        response = LoadStatesResponse(written=loaded.written, differing=loaded.differing)
+        if (bad := loaded.bad) is not None:
+            response.rejected = RejectedActor(position=bad.position, reason=bad.reason, lacks_class=bad.lacks_class)
+        return response
 
 
 def _listed(one: Listed) -> ListedActor:

@@ -164,6 +164,14 @@ def unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return fields
 
 
+def read_edited_json(text: str) -> Any:
+    """Return the value of a text in which no object repeats a field. Raises :class:`ValueError`."""
+    try:
+        return _UNIQUE.decode(text)
+    except RecursionError:
+        raise TooDeepError(TOO_DEEP) from None
+
+
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not a valid JSON number")
 
@@ -193,6 +201,7 @@ def _digits(number: str) -> str:
 _DECODER: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=_finite)
 _scan: Final = _DECODER.scan_once
 _LENIENT: Final[Any] = json.JSONDecoder()
+_UNIQUE: Final = json.JSONDecoder(parse_constant=_reject_constant, object_pairs_hook=unique_fields)
 _KEEPING_DIGITS: Final[Any] = json.JSONDecoder(parse_constant=_reject_constant, parse_float=number_of)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from orbit_net._base.aio.lifecycle import Openable
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
     from uuid import UUID
 
     from orbit_net._actors.classes.actor import Actor as Stateful
@@ -95,3 +95,25 @@ class ActorAccess(Openable):
         stopped. A cancelled wait loses no change, and the iterator need not be closed.
         """
         return self._open_states().watch_iterator(actor_type, prefix)
+
+    async def load(
+        self,
+        actor_class: type[Stateful[State]],
+        rows: Iterable[tuple[Any, State]] | AsyncIterable[tuple[Any, State]],
+        *,
+        replace: bool = False,
+    ) -> int:
+        """Store an actor for each ``(key, state)``, without calling a method. Return how many were written.
+
+        ``rows`` may have any length. An actor that exists is skipped, so a load can be repeated; a warning reports
+        those with another state. With ``replace`` it gets the new state, and keeps its reminders. A load is no
+        transaction: after an error, the rows before the one that it names are stored.
+
+        Raises:
+            ConfigurationError: A key or a state is invalid, or this node lacks the class.
+            StorageError: The group has no leader.
+        """
+        from orbit_net._actors.client.loading import Load  # noqa: PLC0415 - only if used
+
+        self._open_states()
+        return await Load(actor_class, self._engine().loader.load, replace=replace).run(rows)

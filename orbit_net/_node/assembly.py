@@ -200,7 +200,8 @@ class _Components:
 
             check_operator = partial(operator.check, changes=True)
             check_reader = partial(operator.check_reader, arguments.may_read)
-            yield GroupStateService(self.states, self.engine, check_operator, check_reader)
+            check_loader = partial(operator.check_reader, None)  # may_read grants no write
+            yield GroupStateService(self.states, self.engine, check_operator, check_reader, check_loader)
         yield BackupService(arguments.topology, operator, self._new_backup)
 
     def _connection_service(self) -> object:

@@ -46,6 +46,7 @@ _CHANGES_OF_MEMBERS: Final = tuple(f"{_ETCD}Cluster/Member{verb}" for verb in ("
 _SHARED: Final = (
     "/orbit.transactions.TransactionService/GetTransactionStatus",
     "/orbit.node.StateService/ListActors",
+    "/orbit.node.StateService/LoadStates",
     "/orbit.node.StateService/ReadStates",
 )
 """The methods that the command line shares with peers or clients. Each checks its callers."""

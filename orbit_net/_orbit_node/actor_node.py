@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.caller import Caller
@@ -37,10 +37,11 @@ from orbit_net.model import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 
     from anyio.abc import ByteStream
 
+    from orbit_net._actors.classes.actor import Actor as Stateful
     from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net._actors.state.store import StateStore
     from orbit_net._orbit_node.durable.registry import Registry
@@ -52,6 +53,8 @@ if TYPE_CHECKING:
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Int32Key, NodeId
     from orbit_net.security import ClusterSecurity
+
+State = TypeVar("State")
 
 
 @dataclass(slots=True)
@@ -241,6 +244,23 @@ class ActorNode(Caller):
             raise ConfigurationError(f"cannot list actors: the node {self.node_id} has no state store")
         name = actor_type if isinstance(actor_type, str) else name_of(actor_type)
         return KeyIterator(partial(list_ids, self.store), name, prefix)
+
+    async def load(
+        self,
+        actor_class: type[Stateful[State]],
+        rows: Iterable[tuple[Any, State]] | AsyncIterable[tuple[Any, State]],
+        *,
+        replace: bool = False,
+    ) -> int:
+        """Store an actor for each ``(key, state)``; see :meth:`orbit_net.node.EmbeddedNode.load`.
+
+        This node must have registered the class. An active actor that is replaced is deactivated first.
+        """
+        from orbit_net._actors.client.loading import Load  # noqa: PLC0415 - only if used
+        from orbit_net._orbit_node.durable.loader import StoreLoader  # noqa: PLC0415
+
+        self._check_loop("a node")
+        return await Load(actor_class, StoreLoader(self._parts.durable()).load, replace=replace).run(rows)
 
     # --- lifecycle -------------------------------------------------------------------------------
 

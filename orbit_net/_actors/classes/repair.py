@@ -34,7 +34,7 @@ from orbit_net._actors.classes.encoding.tags import with_tags
 from orbit_net._actors.classes.records.archive import fitted, state_size
 from orbit_net._actors.classes.records.document import FORMAT
 from orbit_net._actors.classes.records.editable import check_zones, validated
-from orbit_net._actors.classes.records.inspection import REMINDER, STATE, read_parts, reminder_part
+from orbit_net._actors.classes.records.inspection import REMINDER, STATE, read_contents, read_parts, reminder_part
 from orbit_net._actors.classes.records.receipts import read_receipts
 from orbit_net._actors.classes.schema.guard import cause_of
 from orbit_net._actors.classes.schema.migration import converted
@@ -51,6 +51,8 @@ _log: Final = logging.getLogger("orbit_net.messaging")
 
 _ATTEMPTS: Final = 3
 """A delayed commit of an earlier activation, or of a transaction, may still change the record."""
+_CREATING: Final = ("put", "load", "restore")
+"""The actions that need no stored actor."""
 
 
 class Repair(NamedTuple):
@@ -58,12 +60,13 @@ class Repair(NamedTuple):
 
     Attributes:
         action: The kind of change.
-        argument: The JSON of the new state in its editable form, or the name of the reminder.
+        argument: The JSON of the new state in its editable form, or the name of the reminder. For ``load`` it is a
+            record that a node has validated, whose state is stored. ``restore`` also stores its reminders.
         schema: The schema version of the new state; 0 for that of the class.
         if_version: The version that the record must have, or None.
     """
 
-    action: Literal["put", "delete", "cancel", "migrate"]
+    action: Literal["put", "delete", "cancel", "migrate", "load", "restore"]
     argument: str = ""
     schema: int = 0
     if_version: int | None = None
@@ -123,14 +126,18 @@ async def _prepare(
     if repair.if_version not in (None, version):
         raise _Rejected(Status.ABORTED, f"its record has version {version}, not {repair.if_version}")
     parts = await read_parts(store, record)
-    if repair.action != "put" and parts.state.get("state") is None and not (parts.reminders or parts.unreadable):
+    if (
+        repair.action not in _CREATING
+        and parts.state.get("state") is None
+        and not (parts.reminders or parts.unreadable)
+    ):
         raise _Rejected(Status.NOT_FOUND, "it has no stored state or reminders")
     state, reminders, receipts, unreadable = _changed(parts, repair, definition, actor)
     fields = {"reminders": {name: one.fields() for name, one in reminders.items()}} if reminders else {}
     data = write_unicode_json({"format": FORMAT, **state, **fields, **receipts}).encode()
     due = min((one.next_attempt for one in reminders.values()), default=None)
     write = Write(actor, version, stored_fence if fence is None else fence, data, due, previous_due)
-    if repair.action in ("put", "migrate") and (size := state_size(data)) > MAX_STATE:
+    if repair.action in (*_CREATING, "migrate") and (size := state_size(data)) > MAX_STATE:
         raise _Rejected(Status.INVALID_ARGUMENT, f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
     if len(data) > MAX_COMMIT_BYTES:
         [write] = await fitted(store, [write])
@@ -150,6 +157,12 @@ def _changed(parts: Parts, repair: Repair, definition: ActorDefinition | None, a
             parts = parts._replace(receipts={**parts.receipts, "deleted": deleted})
         state, reminders = {"schema": state.get("schema", 1), "state": None}, {}
         removed = {STATE, *(part for part in unreadable if part.startswith(REMINDER))}
+    elif repair.action in ("load", "restore"):
+        new = read_contents(repair.argument.encode())
+        state = new.state
+        removed = {STATE}
+        if repair.action == "restore":
+            reminders = new.reminders
     elif repair.action == "migrate":
         state, removed = _migrated(parts, definition), set()
     else:

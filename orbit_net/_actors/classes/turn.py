@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from orbit_net._transports.streams.chain import WaitingTurn
     from orbit_net.model import AddressableReference, Key
 
-_MAX_MILLISECONDS: Final = 1 << 60
-_EARLIEST: Final = 1_000
+MAX_MILLISECONDS: Final = 1 << 60
+EARLIEST: Final = 1_000
 """The first due time that the stores' indexes can hold."""
 
 
@@ -62,8 +62,30 @@ def tagged(placed: Sequence[Any], named: Mapping[str, Any], tags: str) -> tuple[
     return (placed, with_tags(named, tree)) if named else (with_tags(list(placed), tree), named)
 
 
+def scheduled_arguments(
+    method: MethodDefinition, arguments: Sequence[Any], unknown: UnknownFields | None, *, is_saved: bool
+) -> tuple[str, Any]:
+    """Return the JSON of the arguments of a timer or reminder, and their tags. Raises :class:`ConfigurationError`.
+
+    Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
+    """
+
+    def encode(definition: MethodDefinition, *, tuples: bool) -> tuple[str, Any]:
+        placed, _ = visiting(unknown, definition.encode, arguments, {})
+        return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
+
+    try:
+        method.parameters.check(arguments, {})
+        if is_saved:
+            with suppress(Mismatch):
+                return encode(method.exact, tuples=True)
+        return encode(method.sent, tuples=False)
+    except (TypeError, Mismatch) as error:
+        raise ConfigurationError(f"invalid arguments for {method.name}: {error}") from None
+
+
 def _milliseconds(seconds: float) -> int:
-    return min(ceil(seconds * 1_000), _MAX_MILLISECONDS)
+    return min(ceil(seconds * 1_000), MAX_MILLISECONDS)
 
 
 def abort_reason(error: BaseException) -> str:
@@ -250,24 +272,7 @@ class Turn(WaitChain):
             return True
 
     def _scheduled(self, method: str, arguments: Sequence[Any], *, is_saved: bool = False) -> tuple[str, Any]:
-        """Return the JSON of the arguments of a timer or reminder, and their tags.
-
-        Saved arguments keep their types if all of them can. Otherwise they are converted like those of a call.
-        """
-        definition = self.owner.definition.method(method)
-
-        def encode(definition: MethodDefinition, *, tuples: bool) -> tuple[str, Any]:
-            placed, _ = visiting(self.unknown, definition.encode, arguments, {})
-            return stored_json(placed), read_json(stored_json(tags_of(placed, tuples=tuples)))
-
-        try:
-            definition.parameters.check(arguments, {})
-            if is_saved:
-                with suppress(Mismatch):
-                    return encode(definition.exact, tuples=True)
-            return encode(definition.sent, tuples=False)
-        except (TypeError, Mismatch) as error:
-            raise ConfigurationError(f"invalid arguments for {method}: {error}") from None
+        return scheduled_arguments(self.owner.definition.method(method), arguments, self.unknown, is_saved=is_saved)
 
     def set_reminder(
         self, name: str, method: str, arguments: Sequence[Any], after: float, every: float | None, *, at: float | None
@@ -285,7 +290,7 @@ class Turn(WaitChain):
         if period is not None and (at is None or at <= now):
             since = int(now * 1_000)  # the schedule depends on this clock, and is corrected if that goes back
             due += max(since - due, 0) // period * period
-        reminder = Reminder(method, read_json(given), max(due, _EARLIEST), period, since=since, tags=tags)
+        reminder = Reminder(method, read_json(given), max(due, EARLIEST), period, since=since, tags=tags)
         self.document = self.document.with_reminder(name, reminder)
 
     def cancel_reminder(self, name: str) -> bool:

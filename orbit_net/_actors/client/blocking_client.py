@@ -11,7 +11,7 @@ from orbit_net._base.public import set_module
 from orbit_net._rpc.sync.loop_bound import BlockingResource, LoopBound
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from ssl import SSLContext
     from uuid import UUID
 
@@ -33,7 +33,7 @@ class _Blocking:
     """Has the async methods of ``make(client)`` as blocking ones. A forked process has another client."""
 
     def __init__(
-        self, bound: LoopBound[cluster_client.ClusterClient], make: Callable[[cluster_client.ClusterClient], Any]
+        self, bound: LoopBound[cluster_client.WrappedClient], make: Callable[[cluster_client.WrappedClient], Any]
     ) -> None:
         self._bound = bound
         self._make = make
@@ -62,14 +62,14 @@ def _states(run: Callable[[Any], bool], states: Any) -> Iterator[tuple[Any, Any]
 
 
 @set_module("orbit_net.sync")
-class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
+class ClusterClient(BlockingResource[cluster_client.WrappedClient]):
     """A thread-safe, blocking client of a cluster's actors. Get one from :func:`connect`.
 
     It opens on first use. One that is used until the program exits need not be closed. After a fork it reconnects.
     """
 
     def __init__(self, targets: str | Sequence[str], **options: Any) -> None:
-        self._bound = LoopBound("the cluster client", partial(cluster_client.connect, targets, **options))
+        self._bound = LoopBound("the cluster client", partial(cluster_client.WrappedClient, targets, **options))
 
     def actor(
         self,
@@ -124,6 +124,14 @@ class ClusterClient(BlockingResource[cluster_client.ClusterClient]):
         """Iterate over the states of a type and their changes; see :meth:`orbit_net.actors.ClusterClient.watch`."""
         thread, client = self._bound.on_loop()
         return self._kept_open(_states(thread.run, client.watch(actor_type, prefix=prefix)))
+
+    def load(self, actor_class: type[Actor[State]], rows: Iterable[tuple[Any, State]], *, replace: bool = False) -> int:
+        """Store an actor for each ``(key, state)``; see :meth:`orbit_net.actors.ClusterClient.load`.
+
+        ``rows`` is read in the calling thread.
+        """
+        thread, client = self._bound.on_loop()
+        return client.new_load(actor_class, replace=replace).run_blocking(rows, thread.run)
 
     def _kept_open(self, items: Iterator[T]) -> Iterator[T]:
         """Return an iterator that refers to this client, which closes when nothing does."""

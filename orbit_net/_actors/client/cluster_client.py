@@ -48,13 +48,14 @@ from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
     from ssl import SSLContext
     from uuid import UUID
 
     from anyio.abc import ByteStream
 
     from orbit_net._actors.classes.actor import Actor as Stateful
+    from orbit_net._actors.client.loading import Load
     from orbit_net._actors.client.reference import ActorRef
     from orbit_net._actors.client.typed_caller import TypedCaller
     from orbit_net._transports.streams.call_order import Line, Route
@@ -309,6 +310,14 @@ class _ClientCaller(Caller):
                 return [actor.id for actor in page.actors], page.next_page_token
         raise errors[0]
 
+    def new_load(self, actor_class: type, *, replace: bool) -> Load:
+        """Return a load through the nodes."""
+        from orbit_net._actors.client.loading import Load  # noqa: PLC0415 - only if used
+        from orbit_net._actors.client.remote_loads import RemoteLoads  # noqa: PLC0415
+
+        nodes = RemoteLoads(self.states.channel, lambda: self._gateways.targets, self.settings.timeout)
+        return Load(actor_class, nodes.send, replace=replace)
+
 
 @set_module("orbit_net.actors")
 class ClusterClient(Openable):
@@ -392,8 +401,31 @@ class ClusterClient(Openable):
         states = self._node.states
         return StateIterator(partial(states.open, watch=True), actor_type, prefix, states.resumes)
 
+    async def load(
+        self,
+        actor_class: type[Stateful[State]],
+        rows: Iterable[tuple[Any, State]] | AsyncIterable[tuple[Any, State]],
+        *,
+        replace: bool = False,
+    ) -> int:
+        """Store an actor for each ``(key, state)``; see :meth:`orbit_net.node.EmbeddedNode.load`.
+
+        It needs the rights of :meth:`scan`, which ``may_read`` does not grant here. If its node is lost, it continues
+        on another, and does not count the actors that the lost one has written last. It raises :class:`RpcError` if no
+        node is available within the client's timeout.
+        """
+        return await self._node.new_load(actor_class, replace=replace).run(rows)
+
     def __repr__(self) -> str:
         return f"<ClusterClient of {self._count} nodes>"
+
+
+class WrappedClient(ClusterClient):
+    """The client inside a blocking one, which reads the rows of a load in its caller's thread."""
+
+    def new_load(self, actor_class: type, *, replace: bool) -> Load:
+        """Return a load through the nodes."""
+        return self._node.new_load(actor_class, replace=replace)
 
 
 def connect(

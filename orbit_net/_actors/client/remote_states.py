@@ -59,7 +59,7 @@ class RemoteStates:
         """Return the pages from the first node that can serve them. Raises :class:`RpcError`."""
         request, errors = ReadStatesRequest(type=actor_type, prefix=prefix, watch=watch), []
         for target in self._targets():
-            stream = _Stream(StateServiceStub(await self._channel(target)).read_states(request))
+            stream = _Stream(StateServiceStub(await self.channel(target)).read_states(request))
             try:
                 stream.first = await stream.next_page()
             except RpcError as error:
@@ -70,7 +70,8 @@ class RemoteStates:
                 return stream
         raise next((error for error in errors if error.status is not Status.UNIMPLEMENTED), errors[0])
 
-    async def _channel(self, target: str) -> Channel:
+    async def channel(self, target: str) -> Channel:
+        """Return the open channel to a node."""
         if not self._is_open():
             raise ConfigurationError("the client is not open: use it inside 'async with'")
         if target not in self._channels:

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from orbit_net._actors.classes.actor_class import ActorClass
+    from orbit_net._actors.classes.loader import Loader
     from orbit_net._actors.replicated.states import GroupStates
     from orbit_net._actors.replicated.worker import Worker
     from orbit_net._base.aio.tasks import TaskOwner
@@ -144,6 +145,13 @@ class GroupActors:
         if idempotency_key is not None:
             ref.use_key(idempotency_key)
         return ActorProxy(actor_class, ref)
+
+    @cached_property
+    def loader(self) -> Loader:
+        """The part that stores the batches of a load."""
+        from orbit_net._actors.replicated.loader import GroupLoader  # noqa: PLC0415 - only if used
+
+        return GroupLoader(self, self._view)
 
     def new_context(self) -> Context:
         """Return the context variables for one turn."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from orbit_net._actors.replicated.engine import GroupActors
     from orbit_net._actors.replicated.states import GroupStates
     from orbit_net._actors.state.listing import Listed
+    from orbit_net._actors.state.loads import Batch, Loaded
     from orbit_net._actors.state.store import Record, StateStore
     from orbit_net.model import AddressableReference
 
@@ -86,9 +87,15 @@ class GroupStateKeeper:
             definition = self._actors.classes[name].definition
         return await apply(self._states.store, id_of(reference), repair, definition, None)
 
+    async def load(self, batch: Batch) -> Loaded:
+        """Store a batch of actors."""
+        if self._actors is None:
+            raise GRPCError(Status.UNIMPLEMENTED, f"{self.node_id} has no actor classes")
+        return await self._actors.loader.load(batch)
+
 
 class GroupStateService(StateService):
-    """``check_reader`` raises unless the caller may list, scan and watch."""
+    """``check_reader`` raises unless the caller may list, scan and watch, and ``check_loader`` unless it may load."""
 
     def __init__(
         self,
@@ -96,13 +103,18 @@ class GroupStateService(StateService):
         actors: GroupActors | None,
         check_operator: Callable[[], None],
         check_reader: Callable[[], None],
+        check_loader: Callable[[], None],
     ) -> None:
         super().__init__(GroupStateKeeper(states, actors), check_operator)
         self._states = states
         self._check = check_reader
+        self._check_load = check_loader
 
     def _check_reader(self) -> None:
         self._check()
+
+    def _check_loader(self) -> None:
+        self._check_load()
 
     async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
         return await self._states.page(actor_type, prefix, after, limit)

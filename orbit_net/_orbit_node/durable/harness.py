@@ -19,13 +19,15 @@ from orbit_net.directory import StaticNodeResolver
 from orbit_net.model import NodeCapabilities, NodeId, NodeInfo
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
     from uuid import UUID
 
+    from orbit_net._actors.classes.actor import Actor as Stateful
     from orbit_net._actors.state.store import StateStore
     from orbit_net.model import AddressableReference, Int32Key, Key
 
 Other = TypeVar("Other")
+State = TypeVar("State")
 
 _NEVER = 1e9
 """The poll interval in seconds. A single node knows all reminders, and polls would slow down virtual time."""
@@ -100,3 +102,13 @@ class ActorCluster(Openable):
         await anyio.sleep(downtime)
         self._node = await self._new_node(classes or self._classes).open()
         self._classes = classes or self._classes
+
+    async def load(
+        self,
+        actor_class: type[Stateful[State]],
+        rows: Iterable[tuple[Any, State]] | AsyncIterable[tuple[Any, State]],
+        *,
+        replace: bool = False,
+    ) -> int:
+        """Store an actor for each ``(key, state)``; see :meth:`ActorNode.load`."""
+        return await self._node.load(actor_class, rows, replace=replace)

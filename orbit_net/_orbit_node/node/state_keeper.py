@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.classes.repair import Outcome, Repair
     from orbit_net._actors.classes.schema.guard import SchemaGuard
+    from orbit_net._actors.state.loads import Batch, Loaded
     from orbit_net._actors.state.store import StateStore
     from orbit_net._orbit_node.node.parts import NodeParts
     from orbit_net.model import AddressableReference
@@ -74,6 +75,12 @@ class NodeStateKeeper:
                 raise GRPCError(Status.NOT_FOUND, text)
         # Should a node activate the actor meanwhile, the record's version keeps either from overwriting the other.
         return await apply(self.store(), id_of(reference), repair, None, None)
+
+    async def load(self, batch: Batch) -> Loaded:
+        """Store a batch of actors."""
+        from orbit_net._orbit_node.durable.loader import StoreLoader  # noqa: PLC0415 - see the class
+
+        return await StoreLoader(self._parts.actor_parts.durable()).load(batch)
 
     def _has_mailbox(self, actor_type: str) -> bool:
         """Return whether a node may activate the actors of a type with their records."""

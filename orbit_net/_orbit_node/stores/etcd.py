@@ -39,7 +39,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from secrets import token_hex
 from typing import TYPE_CHECKING, Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import anyio
 
@@ -65,6 +65,7 @@ if TYPE_CHECKING:
 
 ANY_RECORD: Final = re.compile(rb"/[^/:]+:state/actors/(?!#)")
 """Part of the key of an actor's record, with any prefix and namespace."""
+_RECORD_KEY: Final = re.compile(r"(.*?)/([^/:]+):state/actors/")
 _FENCE: Final = b'{"fence":"%019d"'
 _VALUE: Final = re.compile(rb'\{"fence":"(\d{19})","due":(null|\d{1,19}),"record":(.*)\}', re.DOTALL)
 _ENTRY: Final = re.compile(rb"(\d{19})/([!-~]+)")
@@ -89,6 +90,12 @@ class StateKeys:
         self.written = self.root + b"written"
         self.actors = self.root + b"actors/"
         self.index = self.root + b"due/"
+
+    @classmethod
+    def of_record(cls, key: bytes) -> StateKeys | None:
+        """Return the keys of the namespace in which ``key`` is that of a record, or None."""
+        found = _RECORD_KEY.match(key.decode(errors="replace"))
+        return None if found is None else cls(found[1], unquote(found[2]))
 
     def entry(self, due: int, actor: str) -> bytes:
         """Return a key of the reminder index."""

@@ -14,7 +14,7 @@ from orbit_net._transports.group.state import SystemState
 from orbit_net.errors import StateMachineFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Iterator
+    from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 
 _KIND: Final = b"\0orbit-system-state "
 _MARK: Final = _KIND + b"1\n"
@@ -31,10 +31,18 @@ def section_of(state: SystemState, *, has_machine: bool) -> Iterator[bytes]:
     if not state.is_enabled:
         return iter(())
     # Copying a million references takes about 20 ms, which needs no copy-on-write.
-    rows = _frames("rows", ((item, len(item[0]) + len(item[1])) for item in state.table.copy().items()))
-    receipts = state.receipts.by_name.copy().items()
-    stored = _frames("receipts", (((name, *each), len(name) + len(each[-1]) + 50) for name, each in receipts))
-    return chain([_MARK], rows, stored, [_frame("end", has_machine)])
+    return section_with(frames_of(state.table.copy(), state.receipts.by_name.copy()), has_machine=has_machine)
+
+
+def frames_of(rows: Mapping[str, str], receipts: Mapping[str, tuple[str, float, int, str]]) -> Iterator[bytes]:
+    """Yield the frames of some rows and receipts. A section may have frames of both kinds in any order."""
+    yield from _frames("rows", ((item, len(item[0]) + len(item[1])) for item in rows.items()))
+    yield from _frames("receipts", (((name, *each), len(name) + len(each[-1]) + 50) for name, each in receipts.items()))
+
+
+def section_with(frames: Iterable[bytes], *, has_machine: bool) -> Iterator[bytes]:
+    """Return the pieces of the section that has these frames."""
+    return chain([_MARK], frames, [_frame("end", has_machine)])
 
 
 def has_section(start: bytes) -> bool:
@@ -94,19 +102,29 @@ def read_section(data: Iterable[bytes]) -> Generator[None, None, tuple[SystemSta
     Returns the state, and the data of the state machine, which is None if the snapshot's node has had none.
     """
     reader, state = PieceReader(data), SystemState()
-    if reader.peek(len(_KIND)) != _KIND:
-        return state, reader.rest()
+    state.is_enabled = has_section(reader.peek(len(_KIND)))
+    rest = yield from read_frames(reader, state.table.update, state.receipts.add)
+    return state, rest
+
+
+def read_frames(
+    reader: PieceReader,
+    add_rows: Callable[[Iterable[tuple[str, str]]], None],
+    add_receipt: Callable[[str, str, float, int, str], None],
+) -> Generator[None, None, Iterator[bytes] | None]:
+    """Read like :func:`read_section`, but pass the rows and the receipts on. Returns the data of the state machine."""
+    if not has_section(reader.peek(len(_KIND))):
+        return reader.rest()
     if reader.read(len(_MARK)) != _MARK:
         raise StateMachineFailed("cannot restore the Raft snapshot: a newer version of orbit_net has written it")
-    state.is_enabled = True
     while True:
         kind, *fields = read_own_json(reader.read(int.from_bytes(reader.read(_LENGTH))).decode())
         values = iter(fields)
         if kind == "end":
-            return state, reader.rest() if fields[0] else None
+            return reader.rest() if fields[0] else None
         if kind == "rows":
-            state.table.update(zip(values, values, strict=True))
+            add_rows(zip(values, values, strict=True))
         else:
             for receipt in zip(values, values, values, values, values, strict=True):
-                state.receipts.add(*receipt)
+                add_receipt(*receipt)
         yield

@@ -175,7 +175,7 @@ TABLE = [
     *rows("orbit.node.OperatorService", operators, "ResolveTransaction Drain"),
     *rows("orbit.node.OperatorService", members, "ChangeGroup"),
     *rows("orbit.node.StateService", operators, "ListActors GetState RepairState CheckSchema MigrateState"),
-    *rows("orbit.node.StateService", operators, "AcceptSchema ReadStates"),
+    *rows("orbit.node.StateService", operators, "AcceptSchema ReadStates LoadStates"),
     *rows("orbit.node.HomesService", authorized, "GetHomes"),
     *rows("orbit.node.HomesService", operators, "HandOver AcceptLoss Backup"),
     ("orbit.node.HomesService/ExchangeViews", members_or_authorized, view),

@@ -31,10 +31,10 @@ from orbit_net._actors.classes.encoding.tags import (
     with_tags,
 )
 from orbit_net._actors.classes.encoding.unknown_fields import UnknownFields
-from orbit_net._base.strict_json import read_own_json, write_json
+from orbit_net._base.strict_json import read_own_json, write_json, write_unicode_json
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from orbit_net._actors.classes.definition import ActorDefinition
     from orbit_net._actors.classes.encoding.state import StoredState
@@ -60,6 +60,13 @@ def to_editable(value: Any) -> Any:
     return plain if tag is None else {INLINE: tag, _VALUE: plain}
 
 
+def editable_text(state: StoredState) -> str:
+    """Return the JSON of a state's editable form."""
+    if not state.tags and _VALUE not in state.text:  # hot path: nothing needs a wrapper
+        return state.text
+    return write_unicode_json(to_editable(with_tags(read_own_json(state.text), read_own_json(state.tags or "null"))))
+
+
 def from_editable(value: Any) -> Any:
     """Invert :func:`to_editable`, but leave ``$type`` in objects, where decoding accepts it."""
     tree: dict[str, Any] = {}
@@ -82,15 +89,7 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
     value. A field of the state itself may be left out only if its default changes nothing, since a put is easily
     taken for a patch. Raises :class:`Mismatch`, or the error of an upgrade step.
     """
-    if version > definition.version:
-        raise Mismatch(
-            f"it has schema version {version}, and the class has only {definition.version}; "
-            f'convert the state, and set "schema" to {definition.version}'
-        )
-    data = definition.upgraded_json(from_editable(edited), version)
-    if version < definition.version:
-        definition.state.completed(data)  # only this sees which values a step has rebuilt
-    within("state", stored_json, data)  # a step may return what JSON cannot hold
+    data = _upgraded(definition, edited, version)
     codec = definition.state
     unknown = UnknownFields()
     state = codec.decoded(data, unknown)
@@ -110,6 +109,41 @@ def validated(definition: ActorDefinition, edited: Any, version: int, stored: An
                     "it is missing, and its stored value would be lost; give the whole state", f"state.{name}"
                 )
     return whole
+
+
+def imported(
+    definition: ActorDefinition, edited: Any, version: int, actor_type: str, dropped: Collection[str]
+) -> StoredState:
+    """Return a state of a schema ``version`` as its class would write it. Raises like :func:`validated`.
+
+    A field that the class lacks must be among the ``dropped`` ones, which are named by their class or by the actor's.
+    """
+    data = _upgraded(definition, edited, version)
+    codec = definition.state
+    unknown = UnknownFields()
+    state = codec.decoded(data, unknown)
+    for name in sorted(unknown.names()):
+        kind, _, field = name.partition(".")
+        shown = name
+        if kind == type(state).__name__:
+            shown = f"{actor_type}.{field}"
+        if name not in dropped and shown not in dropped:
+            raise Mismatch(f"the class has no field {shown:.200}; an import discards it with --drop {shown:.200}")
+    return codec.write_derived(Derived(unknown.objects), state)
+
+
+def _upgraded(definition: ActorDefinition, edited: Any, version: int) -> Any:
+    """Return the tagged JSON of an edited state in the current schema."""
+    if version > definition.version:
+        raise Mismatch(
+            f"it has schema version {version}, and the class has only {definition.version}; "
+            f'convert the state, and set "schema" to {definition.version}'
+        )
+    data = definition.upgraded_json(from_editable(edited), version)
+    if version < definition.version:
+        definition.state.completed(data)  # only this sees which values a step has rebuilt
+    within("state", stored_json, data)  # a step may return what JSON cannot hold
+    return data
 
 
 def check_zones(stored: Any, new: Any) -> None:

@@ -44,15 +44,20 @@ def reminder_part(name: str) -> str:
     return f"{REMINDER} {name!r}"
 
 
-async def read_parts(store: StateStore, record: Record | None) -> Parts:
-    """Return the parts of a record. Raises only the errors of the store, from which it may read the archive."""
-    parts = Parts({}, {}, {}, {})
-    if record is None:
-        return parts
+def read_contents(data: bytes) -> Parts:
+    """Return the parts of a record, except its receipts."""
     try:
-        stored = parse_record(record.data)
+        return _contents(parse_record(data))
     except Mismatch as error:
-        return parts._replace(unreadable={"the record": str(error)})
+        return _unreadable(error)
+
+
+def _unreadable(error: Mismatch) -> Parts:
+    return Parts({}, {}, {}, {"the record": str(error)})
+
+
+def _contents(stored: dict[str, Any]) -> Parts:
+    parts = Parts({}, {}, {}, {})
     if "state" in stored and type(stored.get("schema")) is int:
         parts.state.update({name: stored[name] for name in ("schema", "state", "tags") if name in stored})
     else:
@@ -66,6 +71,18 @@ async def read_parts(store: StateStore, record: Record | None) -> Parts:
                 parts.reminders.update(read_reminders({"reminders": {name: fields}}))
         except Mismatch:
             parts.unreadable[reminder_part(name)] = "a field is missing or has the wrong type"
+    return parts
+
+
+async def read_parts(store: StateStore, record: Record | None) -> Parts:
+    """Return the parts of a record. Raises only the errors of the store, from which it may read the archive."""
+    if record is None:
+        return Parts({}, {}, {}, {})
+    try:
+        stored = parse_record(record.data)
+    except Mismatch as error:
+        return _unreadable(error)
+    parts = _contents(stored)
     archive = await store.load(archive_of(record.actor)) if stored["format"] == ARCHIVED else None
     try:
         if stored["format"] == ARCHIVED:
@@ -82,8 +99,14 @@ async def read_parts(store: StateStore, record: Record | None) -> Parts:
 
 
 async def describe(store: StateStore, record: Record) -> str:
-    """Return the JSON of ``GetStateResponse``. If a part is unreadable, it also has the raw record."""
-    state, reminders, _, unreadable = await read_parts(store, record)
+    """Return the JSON of ``GetStateResponse``."""
+    parts = await read_parts(store, record)
+    return json.dumps(shown_fields(parts, record.data))  # not strict_json: the wrappers may exceed its nesting limit
+
+
+def shown_fields(parts: Parts, data: bytes) -> dict[str, Any]:
+    """Return a record as an operator sees it. If a part is unreadable, that includes the raw ``data``."""
+    state, reminders, _, unreadable = parts
     shown: dict[str, Any] = {}
     if state:
         shown = {"schema": state["schema"], "state": to_editable(with_tags(state["state"], state.get("tags")))}
@@ -101,5 +124,5 @@ async def describe(store: StateStore, record: Record) -> str:
     }
     shown["problems"] = [f"{part} cannot be read: {cause}" for part, cause in unreadable.items()]
     if unreadable:
-        shown["raw"] = record.data.decode(errors="backslashreplace")
-    return json.dumps(shown)  # not strict_json: the wrappers may exceed its nesting limit
+        shown["raw"] = data.decode(errors="backslashreplace")
+    return shown

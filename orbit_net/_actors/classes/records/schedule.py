@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _CONFLICT_BACKOFF: Final = 0.25
 """Seconds until a reminder is attempted again whose transaction met a conflict."""
-_MAX_ERROR: Final = 256
+MAX_ERROR: Final = 256
 _MAX_ERRORS: Final = 16
 """The characters that a reminder keeps of its last failure, and the reminders of one actor that keep one."""
 
@@ -38,5 +38,5 @@ def after_failed_reminder(before: Document, name: str, failure: InvocationFailur
     seconds = reminder.backoff() if failed else _CONFLICT_BACKOFF
     if failed and (reminder.error or sum(bool(one.error) for one in before.reminders.values()) < _MAX_ERRORS):
         text = failure.description
-        reminder = reminder._replace(error=text if len(text) <= _MAX_ERROR else f"{text[: _MAX_ERROR - 1]}…")
+        reminder = reminder._replace(error=text if len(text) <= MAX_ERROR else f"{text[: MAX_ERROR - 1]}…")
     return before.with_reminder(name, reminder.postponed(seconds, now, failed=failed))

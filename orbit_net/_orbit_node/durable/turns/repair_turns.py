@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 _HEADER: Final = "[]"
 """No handle of an actor sends it, so a program that passes on its users' method names cannot send a repair."""
+INVALID: Final = "the arguments of the repair are invalid"
+"""Starts the response of a node that does not know a repair's action."""
 _read_repair: Final = Converters().of(Repair).decode
 
 
@@ -78,7 +80,7 @@ async def _apply(host: Host, definition: ActorDefinition, activation: Activation
     try:
         repair = _read_repair(read_json(arguments))
     except ValueError as error:
-        return refusal(f"the arguments of the repair are invalid: {error}")
+        return refusal(f"{INVALID}: {error}")
     if host.node.store() is None:
         return refusal("the actor's node has no state store")
     fence = None if activation.claim is None else activation.claim.fence

@@ -83,7 +83,7 @@ def _framed(part: SnapshotPart) -> bytes:
 def read_parts(pieces: Iterator[bytes], versions: MvccStore, leases: Leases) -> Iterator[None]:
     """Load a snapshot into an empty store, one part per step. Raises :class:`DecodeError` if it is invalid."""
     begun = False
-    for part in _unframed(pieces):
+    for part in unframed(pieces):
         if part.end and begun:
             return
         if not begun:
@@ -110,7 +110,8 @@ def check_format(start: bytes) -> None:
         raise DecodeError("the snapshot of a key space has a newer format: use the version of orbit_net that wrote it")
 
 
-def _unframed(pieces: Iterator[bytes]) -> Iterator[SnapshotPart]:
+def unframed(pieces: Iterator[bytes]) -> Iterator[SnapshotPart]:
+    """Yield the parts of a snapshot. Raises :class:`DecodeError`."""
     waiting = bytearray()
     checked = False
     for piece in pieces:

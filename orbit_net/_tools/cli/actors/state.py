@@ -11,7 +11,7 @@ import typer
 
 from orbit_net._base.log.escape import printable
 from orbit_net._orbit_node.stores.identity import ID_FORM
-from orbit_net._tools.cli.actors import state_actors, state_schemas
+from orbit_net._tools.cli.actors import state_actors, state_export, state_import, state_schemas
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.session import any_member
@@ -23,10 +23,15 @@ from orbit_net.proto.orbit.node.services import StateServiceStub
 
 _CHANGE: Final = re.compile("([^/]+)/([0-9a-f]{12})")
 
-app = typer.Typer(no_args_is_help=True, help="List, show, repair, check, migrate and copy the state of durable actors.")
+app = typer.Typer(
+    no_args_is_help=True,
+    help="List, show, repair, check, migrate, export, import and copy the state of durable actors.",
+)
 state_actors.add_commands(app)
 app.command()(state_schemas.check)
 app.command()(state_schemas.migrate)
+app.command()(state_export.export)
+app.command(name="import")(state_import.import_)
 
 
 @app.command()

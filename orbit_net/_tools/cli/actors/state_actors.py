@@ -98,7 +98,7 @@ IfVersion = Annotated[
         help="Change nothing unless the record has the version that 'state show' printed; 0 for no record.",
     ),
 ]
-_FIELDS: Final = ("id", "type", "key", "version", "schema", "state", "reminders", "problems", "raw")
+FIELDS: Final = ("id", "type", "key", "version", "schema", "state", "reminders", "problems", "raw")
 _FLOAT_DIGITS: Final = 17
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
@@ -170,7 +170,7 @@ def _row(actor: ListedActor, *, json: bool) -> str:
             fields["failing"] = {
                 one.name: {"failures": one.failures, "last_failure": one.last_failure or None} for one in actor.failing
             }
-        return _json(fields)
+        return json_text(fields)
     if actor.failing:
         return "\n".join(_failure_line(actor.id, one) for one in actor.failing)
     return printable(f"{actor.version:>14}  {actor.size:>7}  {due or '-':<24}  {_name(actor.id)}")
@@ -202,7 +202,7 @@ def show(
             return document_of(request.id, await stub.get_state(request))
 
     document = anyio.run(run)
-    print(_json(document, 2) if json else printable("\n".join(_lines(document)), "\n"))
+    print(json_text(document, 2) if json else printable("\n".join(_lines(document)), "\n"))
 
 
 def _lines(document: dict[str, Any]) -> Iterator[str]:
@@ -210,10 +210,10 @@ def _lines(document: dict[str, Any]) -> Iterator[str]:
     yield f"version: {document['version']}"
     if "state" in document:
         yield f"schema:  {document['schema']}"
-        yield f"state:   {'none' if document['state'] is None else _json(document['state'], 2)}"
+        yield f"state:   {'none' if document['state'] is None else json_text(document['state'], 2)}"
     for name, one in document["reminders"].items():
         period = "" if one["every"] is None else f", every {one['every']:.15g} s"
-        call = f"{one['method']}({_json(one['arguments'])[1:-1]})"
+        call = f"{one['method']}({json_text(one['arguments'])[1:-1]})"
         yield printable(f"reminder {name!r}: {call}, due {one['due']}{period}")
         if one["failures"]:
             yield f"  failures: {one['failures']}, next attempt {one['next_attempt']}"
@@ -312,7 +312,8 @@ def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequ
             before = None if request.put is None else await _stored_state(stub, request.id)
             if before is not None and request.put is not None:
                 print_lines(
-                    f"orbit-net: warning: fields that the document lacks get their defaults; {path} was {_json(old)}"
+                    "orbit-net: warning: fields that the document lacks get their defaults; "
+                    f"{path} was {json_text(old)}"
                     for path, old in values_at_risk(before, read_json(request.put.json))
                 )
             response = await stub.repair_state(request)
@@ -323,7 +324,7 @@ def _repair(target: str, connection: ConnectionOptions, request: RepairStateRequ
 
     version, discarded = anyio.run(run)
     if json:
-        print(_json(naming(request.id) | {"version": version, "discarded": discarded}))
+        print(json_text(naming(request.id) | {"version": version, "discarded": discarded}))
     else:
         print(printable(f"{done} of {_name(request.id)}; its record now has version {version}"))
     print_lines(f"orbit-net: discarded {part}, which could not be read" for part in discarded)
@@ -361,7 +362,8 @@ def _name(actor: str) -> str:
     return f"{name} --key-type {'int32' if '##' in actor else 'int'}" if isinstance(key, int) else name
 
 
-def _json(value: Any, indent: int | None = None) -> str:
+def json_text(value: Any, indent: int | None = None) -> str:
+    """Return JSON that a terminal can show."""
     return readable(lambda is_ascii: json_format.dumps(value, ensure_ascii=is_ascii, indent=indent))
 
 
@@ -380,8 +382,12 @@ def time_text(milliseconds: int) -> str:
 
 
 def document_of(actor: str, response: GetStateResponse) -> dict[str, Any]:
-    """Return the document of a record. Times are in ISO 8601, and periods in seconds."""
-    document: dict[str, Any] = naming(actor) | {"version": response.version} | read_json(response.json)
+    """Return the document of a record."""
+    return with_readable_times(naming(actor) | {"version": response.version} | read_json(response.json))
+
+
+def with_readable_times(document: dict[str, Any]) -> dict[str, Any]:
+    """Convert the times of a document's reminders to ISO 8601, and their periods to seconds, in place."""
     for reminder in document["reminders"].values():
         reminder.update({name: time_text(reminder[name]) for name in ("due", "next_attempt")})
         reminder["every"] = reminder["every"] and reminder["every"] / 1_000
@@ -408,7 +414,7 @@ def read_document(source: str, actor: str) -> EditedDocument:
     name, document = _parse(source)
     if not isinstance(document, dict) or "state" not in document:
         raise CommandError(f"""{name} must be an object with the field "state", as 'state show --json' prints it""", 2)
-    if unknown := [field for field in document if field not in _FIELDS]:
+    if unknown := [field for field in document if field not in FIELDS]:
         raise CommandError(f'{name} has the unknown field {unknown[0]!r}; the fields of the state belong in "state"', 2)
     if document.get("id", actor) != actor:
         raise CommandError(f"{name} is that of {document['id']}; {_how_to_put(document, actor)}", 2)

@@ -51,7 +51,7 @@ def run(
     """
     with replacing(file) as writing:
         writer = BackupWriter(writing)
-        has_raft = anyio.run(_save, target, writer, connection)
+        has_raft = anyio.run(save, target, writer, connection)
         writer.finish()
         writing.flush()
         backup = read_file(Path(writing.name))
@@ -61,7 +61,7 @@ def run(
     print(json_format.dumps({"file": str(file), **known}) if json else f"Backup saved at {file}: {as_line(known)}")
 
 
-async def _save(target: str, writer: BackupWriter, connection: ConnectionOptions) -> bool:
+async def save(target: str, writer: BackupWriter, connection: ConnectionOptions) -> bool:
     """Write the parts of all nodes; return whether the cluster has Raft."""
     async with any_member(target, connection) as channel:
         first = await response_of(channel, connection)

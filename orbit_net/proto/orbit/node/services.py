@@ -36,6 +36,8 @@ from . import (
     ListActorsResponse,
     ListTransactionsRequest,
     ListTransactionsResponse,
+    LoadStatesRequest,
+    LoadStatesResponse,
     MigrateStateRequest,
     MigrateStateResponse,
     ReadStatesRequest,
@@ -381,6 +383,18 @@ class StateServiceStub(Stub):
             **options,
         )
 
+    def load_states(self, request: LoadStatesRequest, **options: Unpack[CallOptions]) -> UnaryCall[LoadStatesResponse]:
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
+        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """
+        return self._unary_unary(
+            "/orbit.node.StateService/LoadStates",
+            request,
+            LoadStatesResponse,
+            request_type=LoadStatesRequest,
+            **options,
+        )
+
 
 class StateServiceBase(Service):
     """Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed."""
@@ -415,6 +429,12 @@ class StateServiceBase(Service):
         """Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it."""
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/ReadStates is not implemented")
 
+    async def load_states(self, request: LoadStatesRequest) -> LoadStatesResponse:
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
+        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """
+        raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/LoadStates is not implemented")
+
     def __mapping__(self) -> dict[str, Handler]:
         """Return the handler of each route."""
         return {
@@ -444,6 +464,9 @@ class StateServiceBase(Service):
             ),
             "/orbit.node.StateService/ReadStates": Handler(
                 self._unary_stream(self.read_states), Cardinality.UNARY_STREAM, ReadStatesRequest, ReadStatesResponse
+            ),
+            "/orbit.node.StateService/LoadStates": Handler(
+                self._unary_unary(self.load_states), Cardinality.UNARY_UNARY, LoadStatesRequest, LoadStatesResponse
             ),
         }
 

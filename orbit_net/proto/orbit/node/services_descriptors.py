@@ -150,14 +150,23 @@ FILES: tuple[bytes, ...] = (
     b"\x11ReadStatesRequest\x12\x12\x0a\x04type\x18\x01 \x01(\x09R\x04type\x12\x16\x0a\x06prefix\x18\x02 \x01(\x09R"
     b"\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18"
     b"\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\"2"
-    b"\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2"
-    b"\xb7\x04\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.List"
-    b"ActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N"
-    b"\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bChe"
-    b"ckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState"
-    b"\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.or"
-    b"bit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.Read"
-    b"StatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
+    b"\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record\""
+    b"\xcf\x01\x0a\x11LoadStatesRequest\x12/\x0a\x06actors\x18\x01 \x03(\x0b2\x17.orbit.node.LoadedActorR\x06actors"
+    b"\x12\x18\x0a\x07replace\x18\x02 \x01(\x08R\x07replace\x12\x1d\x0a\x0acheck_only\x18\x03 \x01(\x08R\x09checkOnly"
+    b"\x12%\x0a\x0edropped_fields\x18\x04 \x03(\x09R\x0ddroppedFields\x12)\x0a\x10ignore_reminders\x18\x05 \x01(\x08R"
+    b"\x0fignoreReminders\"1\x0a\x0bLoadedActor\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x12\x0a\x04json\x18\x02"
+    b" \x01(\x09R\x04json\"\x83\x01\x0a\x12LoadStatesResponse\x12\x18\x0a\x07written\x18\x01 \x01(\x0dR\x07written\x12"
+    b"\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing\x125\x0a\x08rejected\x18\x03 \x01(\x0b2\x19.orbit.node.Rej"
+    b"ectedActorR\x08rejected\"d\x0a\x0dRejectedActor\x12\x1a\x0a\x08position\x18\x01 \x01(\x0dR\x08position\x12\x16"
+    b"\x0a\x06reason\x18\x02 \x01(\x09R\x06reason\x12\x1f\x0a\x0blacks_class\x18\x03 \x01(\x08R\x0alacksClass2\x84\x05"
+    b"\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsRe"
+    b"sponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bR"
+    b"epairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema"
+    b"\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.o"
+    b"rbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.A"
+    b"cceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequ"
+    b"est\x1a\x1e.orbit.node.ReadStatesResponse0\x01\x12K\x0a\x0aLoadStates\x12\x1d.orbit.node.LoadStatesRequest\x1a"
+    b"\x1e.orbit.node.LoadStatesResponseb\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -432,6 +441,23 @@ COMMENTS: dict[str, str] = {
     'orbit.node.StateRow': 'The state of one actor.',
     'orbit.node.StateRow.id': "The actor's ID in the store.",
     'orbit.node.StateRow.record': 'A JSON object with `format`, `schema`, `state` and perhaps `tags`; empty if the actor was deleted.',
+    'orbit.node.LoadStatesRequest': 'A batch of `load()` or of `orbit-net state import`.',
+    'orbit.node.LoadStatesRequest.actors': 'The actors, of any types for which the node has classes.',
+    'orbit.node.LoadStatesRequest.replace': 'Whether to overwrite the actors that exist.',
+    'orbit.node.LoadStatesRequest.check_only': 'Whether only to validate the actors.',
+    'orbit.node.LoadStatesRequest.dropped_fields': 'The unknown fields that are discarded, as `Type.field`. Any other makes its actor invalid.',
+    'orbit.node.LoadStatesRequest.ignore_reminders': 'Whether to read each actor as if it had no `reminders`.',
+    'orbit.node.LoadedActor': 'One actor of a batch.',
+    'orbit.node.LoadedActor.id': "The actor's ID in the store.",
+    'orbit.node.LoadedActor.json': 'An object as `orbit-net state show --json` prints it, of which `state`, `schema` and `reminders` are read.',
+    'orbit.node.LoadStatesResponse': 'The outcome for the actors before the rejected one, or for all.',
+    'orbit.node.LoadStatesResponse.written': 'The number of actors that were written.',
+    'orbit.node.LoadStatesResponse.differing': 'The IDs of the actors that were skipped, although they are stored with other content.',
+    'orbit.node.LoadStatesResponse.rejected': 'The first invalid actor.',
+    'orbit.node.RejectedActor': 'An invalid actor of a batch.',
+    'orbit.node.RejectedActor.position': 'Its position in the batch, from 0.',
+    'orbit.node.RejectedActor.reason': 'The cause.',
+    'orbit.node.RejectedActor.lacks_class': 'Whether this node has no class for it, which another one may have.',
     'orbit.node.StateService': "Every method needs an operator's rights. UNAVAILABLE means that the store or the actor's node failed.",
     'orbit.node.StateService.ListActors': 'Lists the actors that have state or reminders, in the order of their IDs.',
     'orbit.node.StateService.GetState': "Returns an actor's record as it is stored, without activating the actor. NOT_FOUND if there is none.",
@@ -440,4 +466,5 @@ COMMENTS: dict[str, str] = {
     'orbit.node.StateService.MigrateState': 'Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.\nFAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.',
     'orbit.node.StateService.AcceptSchema': 'Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema.',
     'orbit.node.StateService.ReadStates': 'Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves it.',
+    'orbit.node.StateService.LoadStates': "Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's\nsecret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.",
 }

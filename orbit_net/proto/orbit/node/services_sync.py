@@ -33,6 +33,8 @@ from . import (
     ListActorsResponse,
     ListTransactionsRequest,
     ListTransactionsResponse,
+    LoadStatesRequest,
+    LoadStatesResponse,
     MigrateStateRequest,
     MigrateStateResponse,
     ReadStatesRequest,
@@ -222,5 +224,17 @@ class StateServiceStub(Stub):
             request,
             ReadStatesResponse,
             request_type=ReadStatesRequest,
+            **options,
+        )
+
+    def load_states(self, request: LoadStatesRequest, **options: Unpack[CallOptions]) -> LoadStatesResponse:
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
+        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """
+        return self._unary_unary(
+            "/orbit.node.StateService/LoadStates",
+            request,
+            LoadStatesResponse,
+            request_type=LoadStatesRequest,
             **options,
         )
