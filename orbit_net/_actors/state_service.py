@@ -299,8 +299,10 @@ class StateService(StateServiceBase):
     async def load_states(self, request: LoadStatesRequest) -> LoadStatesResponse:
         """Store a batch of actors, and log who did."""
         self._check_loader()
+        if len(request.ids) != len(request.documents):
+            raise GRPCError(Status.INVALID_ARGUMENT, "the request does not have one document for each ID")
         batch = Batch(
-            [Row(one.id, one.json) for one in request.actors],
+            list(map(Row, request.ids, request.documents)),
             replace=request.replace,
             check_only=request.check_only,
             dropped_fields=frozenset(request.dropped_fields),

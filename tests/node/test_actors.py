@@ -147,6 +147,11 @@ async def test_reading_all_states_needs_more_than_a_token(cli, tmp_path, rules, 
                 except RpcError as error:
                     status = error.status
                 assert status is denial
+            try:
+                status = await client.load(Wallet, [("bob", Purse(ONE))]) and None
+            except RpcError as error:
+                status = error.status
+            assert status is (Status.PERMISSION_DENIED if "may_read" in options else denial)
         for command in ("state show", "state delete"):
             assert (await cli.attempt(command, nodes.peers["a"], "Wallet/ann"))[0] == 64 + Status.UNAUTHENTICATED.value
 

@@ -17,6 +17,7 @@ import pytest
 from orbit_net.cli import main
 from orbit_net.errors import InvocationFailed
 from orbit_net.node import EmbeddedNode
+from support.embedded_nodes import peers_named
 from support.stored_data import unpack, wall_clock_at
 from support.stored_group_actors import ACTORS, ID, KEYS, MESSAGE, TEA, VALUE, Proto, Purse, Shelf, Wallet, described
 from support.timeouts import HANG
@@ -107,3 +108,29 @@ def test_folders_and_backup_keep_their_actors_keys_and_reminders_and_accept_writ
     with wall_clock_at(manifest["written"] + HOUR):
         anyio.run(check_group, tmp_path, ROUNDS, backend="asyncio")
         anyio.run(check_group, restored, ROUNDS[:2], backend="trio")
+
+
+def test_export_of_the_backup_imports_with_every_type_and_an_older_schema(tmp_path, capsys):
+    unpack("ed77c4e0-group-actors", tmp_path)
+    assert main(["state", "export", "--file", str(tmp_path / "actors.backup")]) == 0
+    (tmp_path / "all.jsonl").write_text(capsys.readouterr().out, "utf-8")
+    peers = peers_named("a")
+    words = ["state", "import", "--plaintext", peers["a"], str(tmp_path / "all.jsonl"), "--reminders", "keep"]
+
+    async def check():
+        async with EmbeddedNode("a", peers, data=tmp_path / "new", actors=ACTORS) as node:
+            await node.wait_ready()
+            assert await anyio.to_thread.run_sync(main, words) == 2
+            assert "--drop Customer.fax" in capsys.readouterr().err
+            assert await anyio.to_thread.run_sync(main, [*words, "--drop", "Customer.fax"]) == 0
+            shelves = {key: described(one) async for key, one in node.scan(Shelf)}
+            assert shelves == dict.fromkeys(ROUNDS[:2], described(VALUE))
+            assert (await purses_of(node))["first/idle"] == Purse(Decimal("12.5"))
+            for number, key in enumerate(KEYS, 1):
+                assert await node.actor(Proto, key).get() == replace(MESSAGE, version=number)
+
+            assert await node.load(Shelf, [("loaded", VALUE)]) + await node.load(Proto, [("loaded", MESSAGE)]) == 2
+            assert await node.actor(Shelf, "loaded").describe() == described(VALUE)
+            assert await node.actor(Proto, "loaded").get() == MESSAGE
+
+    anyio.run(check)

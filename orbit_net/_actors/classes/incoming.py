@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -23,9 +24,10 @@ if TYPE_CHECKING:
     from orbit_net._actors.classes.definition import ActorDefinition
     from orbit_net._actors.state.loads import Batch, Row
     from orbit_net._actors.state.store import Record
-    from orbit_net.model import AddressableReference
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MAY_HAVE_WRAPPER: Final = re.compile(r'"\$|\\u0024').search
+"""Finds the ``$value`` and ``$type`` of the editable form, also behind an escape."""
 _REMINDER_FIELDS: Final = frozenset({"method", "arguments", "due", "every", "failures", "next_attempt", "last_failure"})
 
 
@@ -34,7 +36,6 @@ class Incoming(NamedTuple):
 
     Attributes:
         actor: The actor's ID.
-        reference: The actor.
         definition: Its class.
         document: Its state and reminders.
         text: The record of that document.
@@ -42,7 +43,6 @@ class Incoming(NamedTuple):
     """
 
     actor: str
-    reference: AddressableReference
     definition: ActorDefinition
     document: Document
     text: str
@@ -65,7 +65,7 @@ def _schedules(reminders: Mapping[str, Reminder]) -> dict[str, Reminder]:
     return {name: one._replace(failures=0, retry=None, since=None, error=None) for name, one in reminders.items()}
 
 
-def read_row(row: Row, reference: AddressableReference, definition: ActorDefinition, batch: Batch) -> Incoming:
+def read_row(row: Row, actor_type: str, definition: ActorDefinition, batch: Batch) -> Incoming:
     """Validate a row of a batch. Raises :class:`Mismatch`, or the error of an upgrade step."""
     try:
         given = read_json(row.json, keep_digits=True)
@@ -78,10 +78,12 @@ def read_row(row: Row, reference: AddressableReference, definition: ActorDefinit
         raise Mismatch("it must be a positive integer", "schema")
     state = None
     if given["state"] is not None:
-        state = imported(definition, given["state"], version, reference.addressable_type, batch.dropped_fields)
+        if version == definition.version and not _MAY_HAVE_WRAPPER(row.json):
+            state = definition.state.rewritten_if_known(given["state"])  # hot path: it takes a third of the time
+        state = state or imported(definition, given["state"], version, actor_type, batch.dropped_fields)
     names_reminders = "reminders" in given and not batch.ignore_reminders
     document = Document(state)
-    if names_reminders:
+    if names_reminders and given["reminders"] != {}:
         document = Document(state, _reminders(given["reminders"], definition))
     if state is None and not document.reminders:
         raise Mismatch("it is null, which only an actor with reminders may have; {} gives the defaults", "state")
@@ -89,7 +91,7 @@ def read_row(row: Row, reference: AddressableReference, definition: ActorDefinit
     # A character has at most four bytes, and measuring a record costs as much as the rest.
     if len(text) > MAX_STATE // 4 and (size := state_size(text.encode())) > MAX_STATE:
         raise Mismatch(f"the state and reminders take {size} bytes; the limit is {MAX_STATE}")
-    return Incoming(row.actor, reference, definition, document, text, names_reminders)
+    return Incoming(row.actor, definition, document, text, names_reminders)
 
 
 def _reminders(given: object, definition: ActorDefinition) -> dict[str, Reminder]:

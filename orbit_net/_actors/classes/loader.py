@@ -14,7 +14,7 @@ from grpclib.const import Status
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.incoming import read_row
 from orbit_net._actors.classes.repair import Repair
-from orbit_net._actors.state.ids import actor_of
+from orbit_net._actors.state.ids import type_in
 from orbit_net._actors.state.listing import is_tombstone
 from orbit_net._actors.state.loads import BATCH_TEXT, BadRow, Loaded
 from orbit_net._actors.state.store import MAX_ID
@@ -74,10 +74,9 @@ class Loader(ABC):
         for position, row in enumerate(batch.rows):
             if len(row.actor) > MAX_ID:
                 return BadRow(position, f"the actor's ID takes {len(row.actor)} bytes; the limit is {MAX_ID}")
-            reference = actor_of(row.actor)
-            if reference is None:
+            name = type_in(row.actor)
+            if name is None:
                 return BadRow(position, "that is not the ID of an actor")
-            name = reference.addressable_type
             if name not in definitions:
                 definitions[name] = await self._admitted(name)
             definition = definitions[name]
@@ -85,7 +84,7 @@ class Loader(ABC):
                 reason = f"the node has no actor class {quoted(name, 200)} with state: check the name, and the node"
                 return BadRow(position, reason, lacks_class=True)
             try:
-                valid.append(read_row(row, reference, definition, batch))
+                valid.append(read_row(row, name, definition, batch))
             except Mismatch as error:
                 return BadRow(position, str(error))
             except Exception as error:  # noqa: BLE001 - an upgrade step may raise anything

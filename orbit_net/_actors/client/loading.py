@@ -13,12 +13,11 @@ from orbit_net._actors.actor_type import is_typed
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.encoding.conversion import Mismatch
 from orbit_net._actors.classes.records.editable import editable_text
-from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.ids import id_for
 from orbit_net._actors.state.loads import MAX_ROW, Batch, Batcher, Row, is_too_large
 from orbit_net._base.aio.slices import Breaks
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import AddressableReference, key_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -35,7 +34,7 @@ _PAIRS: Final = "an iterable of (key, state), such as a dict's items()"
 class Load:
     """One call of ``load()``, whose batches go to ``send``. Raises :class:`ConfigurationError`."""
 
-    def __init__(self, actor_class: type, send: Send, *, replace: bool) -> None:
+    def __init__(self, actor_class: object, send: Send, *, replace: bool) -> None:
         if not (isinstance(actor_class, type) and is_typed(actor_class) and ActorDefinition.of(actor_class).stateful):
             raise invalid_argument("actor_class", actor_class, "a subclass of Actor with state")
         instance("replace", replace, bool, optional=False)
@@ -92,7 +91,7 @@ class Load:
             raise self._bad_row(position, definition.name, "it is not a pair of a key and a state")
         key, state = pair
         try:
-            actor = id_of(AddressableReference(definition.name, key_of(key)))
+            actor = id_for(definition.name, key)
         except (ConfigurationError, TypeError) as error:
             raise self._bad_row(position, definition.name, str(error)) from None
         try:
@@ -126,7 +125,7 @@ class Load:
         return self._written
 
 
-def _checked(rows: Iterable[Any]) -> Iterable[Any]:
+def _checked(rows: object) -> Iterable[Any]:
     if not isinstance(rows, Iterable) or isinstance(rows, Mapping | str | bytes):
         raise ConfigurationError(f"rows is a {type(rows).__name__}; it must be {_PAIRS}")
     return rows

@@ -8,7 +8,7 @@ import anyio
 
 from orbit_net._actors.state.loads import BadRow, Loaded
 from orbit_net.errors import RpcError
-from orbit_net.proto.orbit.node import LoadedActor, LoadStatesRequest
+from orbit_net.proto.orbit.node import LoadStatesRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
 
@@ -27,7 +27,8 @@ _PAUSE: Final = 0.25
 async def send_batch(stub: StateServiceStub, batch: Batch, timeout: float | None) -> Loaded:
     """Return the outcome of a batch on one node. Raises :class:`RpcError`."""
     request = LoadStatesRequest(
-        actors=[LoadedActor(id=row.actor, json=row.json) for row in batch.rows],
+        ids=[row.actor for row in batch.rows],
+        documents=[row.json for row in batch.rows],
         replace=batch.replace,
         check_only=batch.check_only,
         dropped_fields=list(batch.dropped_fields),

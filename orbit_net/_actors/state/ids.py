@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Any, Final
 from urllib.parse import quote, unquote
 
 from orbit_net._transports.common.model.key import FORMATTED
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey
+from orbit_net.model import AddressableReference, Int32Key, Int64Key, NoKey, StringKey, key_of
 
 _PLAIN: Final = re.compile(r"[\w.~@:+=,-]*").fullmatch
 _NEEDS_NO_QUOTES: Final = re.compile(r"[\w.~@:+=,-]*+/[\w.~@:+=,-]*+", re.ASCII).fullmatch
@@ -23,6 +23,13 @@ def id_of(reference: AddressableReference) -> str:
         return text if _NEEDS_NO_QUOTES(text) else f"{_quoted(name)}/{_quoted(key.key)}"
     name = _quoted(name)
     return name if isinstance(key, NoKey) else f"{name}/{'#' if isinstance(key, Int64Key) else '##'}{key.key}"
+
+
+def id_for(actor_type: str, key: Any) -> str:
+    """Return the ID of the actor that a program names. Raises :class:`ConfigurationError`."""
+    if type(key) is str and actor_type and _NEEDS_NO_QUOTES(text := f"{actor_type}/{key}"):  # hot path
+        return text
+    return id_of(AddressableReference(actor_type, key_of(key)))
 
 
 def former_id(reference: AddressableReference) -> str | None:
@@ -61,6 +68,14 @@ def actor_of(text: str) -> AddressableReference | None:
     except (ValueError, ConfigurationError):
         return None
     return reference if id_of(reference) == text else None
+
+
+def type_in(text: str) -> str | None:
+    """Return the type of the actor that has exactly this ID, or None."""
+    if _NEEDS_NO_QUOTES(text):  # hot path: a load checks each row
+        return text.partition("/")[0] or None
+    reference = actor_of(text)
+    return None if reference is None else reference.addressable_type
 
 
 def _quoted(text: str) -> str:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from orbit_net._actors.classes.loader import Loader
 from orbit_net._actors.classes.repair import Outcome
+from orbit_net._actors.state.ids import reference_of
 from orbit_net._base.strict_json import read_json
 from orbit_net._orbit_node.durable.turns.repair_turns import INVALID, invocation_of
 from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitError, StorageError
@@ -37,7 +38,8 @@ class StoreLoader(Loader):
 
     async def _repair(self, row: Incoming, repair: Repair) -> Outcome:
         try:
-            return Outcome(*read_json(await self._host.node.sender.invoke(invocation_of(row.reference, repair))))
+            invocation = invocation_of(reference_of(row.actor), repair)
+            return Outcome(*read_json(await self._host.node.sender.invoke(invocation)))
         except InvocationFailed as error:
             if error.retryable:
                 raise StorageError(f"{row.actor} was not changed: {error.reason}") from error

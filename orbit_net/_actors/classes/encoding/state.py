@@ -206,6 +206,15 @@ class StateCodec:
         except (Mismatch, RecursionError):
             return self.decoded(data, unknown)
 
+    def rewritten_if_known(self, data: Any) -> StoredState | None:
+        """Return a JSON value as the class would write it, or None if that needs a visitor, as for an unknown field."""
+        if self.has_constructors:
+            return None
+        try:
+            return self.write(self._decode(data))
+        except (Mismatch, RecursionError):
+            return None
+
     def _rewritten(self, data: Any) -> StoredState:
         unknown = UnknownFields()
         state = self.decoded(data, unknown)

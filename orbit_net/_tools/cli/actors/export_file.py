@@ -16,16 +16,15 @@ from __future__ import annotations
 
 import io
 import json
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TextIO
 
-from orbit_net._actors.state.ids import actor_of, id_of
+from orbit_net._actors.state.ids import id_for, type_in
 from orbit_net._actors.state.loads import MAX_ROW, Row, is_too_large
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_edited_json
 from orbit_net._tools.cli.actors.state_actors import FIELDS
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net.errors import ConfigurationError
-from orbit_net.model import AddressableReference, key_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,7 +57,13 @@ class BadFile(CommandError):
         super().__init__(f"nothing was imported: {reason}", 2)
 
 
-def read_lines(file: io.BufferedReader, name: str) -> Iterator[Line]:
+def as_text(file: io.BufferedReader) -> TextIO:
+    """Return the text of a file in UTF-8, UTF-16 or UTF-32, with any line endings."""
+    # The decoder reads ahead, so it escapes an invalid byte, which is then found in its own line.
+    return io.TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]), "surrogateescape")
+
+
+def read_lines(file: TextIO, name: str) -> Iterator[Line]:
     """Yield the actors of a file. Raises :class:`BadFile`, also at the end, and :class:`OSError`."""
     has_header = False
     has_count = False
@@ -85,15 +90,13 @@ def read_lines(file: io.BufferedReader, name: str) -> Iterator[Line]:
         raise BadFile(f"{name} is empty")
 
 
-def _texts(file: io.BufferedReader, name: str) -> Iterator[tuple[int, str]]:
+def _texts(file: TextIO, name: str) -> Iterator[tuple[int, str]]:
     """Yield the lines that are not blank, with their numbers."""
-    # The decoder reads ahead, so it escapes an invalid byte, which is then found in its own line.
-    lines = io.TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]), "surrogateescape")
     number = 0
     try:
-        while text := lines.readline(MAX_ROW + 1):
+        while text := file.readline(MAX_ROW + 1):
             number += 1
-            text.encode()
+            text.encode()  # raises for an escaped byte
             if is_too_large(text):
                 raise BadFile(f"{name}, line {number}: it has over {MAX_ROW} bytes, and must hold only one actor")
             if not text.isspace():
@@ -144,14 +147,14 @@ def _line(number: int, text: str, fields: dict[str, Any]) -> Line:
 def _actor_in(fields: dict[str, Any]) -> str:
     if "id" in fields:
         actor = fields["id"]
-        reference = actor_of(actor) if isinstance(actor, str) else None
-        if reference is None:
+        actor_type = type_in(actor) if isinstance(actor, str) else None
+        if actor_type is None:
             raise ValueError('its "id" is not the ID of an actor, such as "Order/o-17"; "type" and "key" are enough')
-        if fields.get("type", reference.addressable_type) != reference.addressable_type:
+        if fields.get("type", actor_type) != actor_type:
             raise ValueError('its "id" is of another "type"; to change the type, remove "id"')
         return str(actor)
     if not isinstance(fields.get("type"), str):
         raise ValueError('it needs the name of a class in the field "type"')
     if "key" not in fields or type(fields["key"]) not in (str, int, type(None)):
         raise ValueError('it needs the field "key", with a string, an integer, or null for an actor without a key')
-    return id_of(AddressableReference(fields["type"], key_of(fields["key"])))
+    return id_for(fields["type"], fields["key"])

@@ -9,19 +9,18 @@ import marshal
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
 from io import BufferedReader
 from tempfile import TemporaryFile
-from typing import IO, TYPE_CHECKING, Annotated, cast
+from typing import IO, TYPE_CHECKING, Annotated, TextIO, cast
 
 import anyio
 import typer
 
 from orbit_net._actors.client.remote_loads import NO_LOADS, send_batch
 from orbit_net._actors.state.loads import Batch, Batcher, Loaded, Row
-from orbit_net._tools.cli.actors.export_file import BadFile, Line, read_lines
+from orbit_net._tools.cli.actors.export_file import BadFile, Line, as_text, read_lines
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
@@ -73,7 +72,7 @@ def import_(
     rules = Batch((), replace=replace, dropped_fields=dropped, ignore_reminders=reminders is Reminders.DROP)
     name = "standard input" if file == "-" else file
     try:
-        with _opened(file) as source, TemporaryFile() as first, TemporaryFile() as last:
+        with _opened(file) as data, as_text(data) as source, TemporaryFile() as first, TemporaryFile() as last:
             job = _Import(name, rules, reminders, _Spool(first), _Spool(last))
             anyio.run(job.run, target, connection, source)
     except ConnectionError:
@@ -90,9 +89,9 @@ def import_(
         raise CommandError(f"{totals.differing} actors were skipped; --replace overwrites them")
 
 
-def _opened(file: str) -> AbstractContextManager[BufferedReader]:
+def _opened(file: str) -> BufferedReader:
     if file == "-":
-        return nullcontext(cast("BufferedReader", sys.stdin.buffer))
+        return cast("BufferedReader", sys.stdin.buffer)
     return open(os.path.expanduser(file), "rb")
 
 
@@ -145,7 +144,7 @@ class _Import:
         self._first = first
         self._last = last
 
-    async def run(self, target: str, connection: ConnectionOptions, source: BufferedReader) -> None:
+    async def run(self, target: str, connection: ConnectionOptions, source: TextIO) -> None:
         async with any_member(target, connection) as channel:
             stub = StateServiceStub(channel, **connection.for_calls())
             try:
@@ -160,7 +159,7 @@ class _Import:
                 advice = f"The import has stopped after {self.totals.written} actors, and can be repeated"
                 raise RpcError(error.status, f"{error.message}. {advice}") from error
 
-    async def _check(self, stub: StateServiceStub, source: BufferedReader) -> None:
+    async def _check(self, stub: StateServiceStub, source: TextIO) -> None:
         batcher = Batcher()
         numbers: list[int] = []
 

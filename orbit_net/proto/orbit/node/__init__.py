@@ -44,7 +44,6 @@ __all__ = [
     "ListedReminder",
     "LoadStatesRequest",
     "LoadStatesResponse",
-    "LoadedActor",
     "MemberReport",
     "MethodReport",
     "MigrateStateRequest",
@@ -623,19 +622,22 @@ class ListedReminder(_pb.Message, name="orbit.node.ListedReminder", pool=default
 class LoadStatesRequest(_pb.Message, name="orbit.node.LoadStatesRequest", pool=default_message_pool):
     """A batch of `load()` or of `orbit-net state import`."""
 
-    actors: "list[LoadedActor]" = _pb.declare(1, "message", repeated=True)
-    """The actors, of any types for which the node has classes."""
+    ids: "list[str]" = _pb.declare(1, "string", repeated=True)
+    """The IDs of the actors, of any types for which the node has classes."""
 
-    replace: "bool" = _pb.declare(2, "bool")
+    documents: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """For each ID, an object as `orbit-net state show --json` prints it. `state`, `schema` and `reminders` are read."""
+
+    replace: "bool" = _pb.declare(3, "bool")
     """Whether to overwrite the actors that exist."""
 
-    check_only: "bool" = _pb.declare(3, "bool")
+    check_only: "bool" = _pb.declare(4, "bool")
     """Whether only to validate the actors."""
 
-    dropped_fields: "list[str]" = _pb.declare(4, "string", repeated=True)
+    dropped_fields: "list[str]" = _pb.declare(5, "string", repeated=True)
     """The unknown fields that are discarded, as `Type.field`. Any other makes its actor invalid."""
 
-    ignore_reminders: "bool" = _pb.declare(5, "bool")
+    ignore_reminders: "bool" = _pb.declare(6, "bool")
     """Whether to read each actor as if it had no `reminders`."""
 
 
@@ -651,17 +653,6 @@ class LoadStatesResponse(_pb.Message, name="orbit.node.LoadStatesResponse", pool
 
     rejected: "RejectedActor | None" = _pb.declare(3, "message", optional=True)
     """The first invalid actor."""
-
-
-@_pb.dataclass
-class LoadedActor(_pb.Message, name="orbit.node.LoadedActor", pool=default_message_pool):
-    """One actor of a batch."""
-
-    id: "str" = _pb.declare(1, "string")
-    """The actor's ID in the store."""
-
-    json: "str" = _pb.declare(2, "string")
-    """An object as `orbit-net state show --json` prints it, of which `state`, `schema` and `reminders` are read."""
 
 
 @_pb.dataclass
@@ -1240,22 +1231,21 @@ _pb.register_files(
         b"R\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows"
         b"\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurre"
         b"nt\"2\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R"
-        b"\x06record\"\xcf\x01\x0a\x11LoadStatesRequest\x12/\x0a\x06actors\x18\x01 \x03(\x0b2\x17.orbit.node.LoadedAct"
-        b"orR\x06actors\x12\x18\x0a\x07replace\x18\x02 \x01(\x08R\x07replace\x12\x1d\x0a\x0acheck_only\x18\x03 \x01("
-        b"\x08R\x09checkOnly\x12%\x0a\x0edropped_fields\x18\x04 \x03(\x09R\x0ddroppedFields\x12)\x0a\x10ignore_reminde"
-        b"rs\x18\x05 \x01(\x08R\x0fignoreReminders\"1\x0a\x0bLoadedActor\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id"
-        b"\x12\x12\x0a\x04json\x18\x02 \x01(\x09R\x04json\"\x83\x01\x0a\x12LoadStatesResponse\x12\x18\x0a\x07written"
-        b"\x18\x01 \x01(\x0dR\x07written\x12\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing\x125\x0a\x08rejected"
-        b"\x18\x03 \x01(\x0b2\x19.orbit.node.RejectedActorR\x08rejected\"d\x0a\x0dRejectedActor\x12\x1a\x0a\x08positio"
-        b"n\x18\x01 \x01(\x0dR\x08position\x12\x16\x0a\x06reason\x18\x02 \x01(\x09R\x06reason\x12\x1f\x0a\x0blacks_cla"
-        b"ss\x18\x03 \x01(\x08R\x0alacksClass2\x84\x05\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.L"
-        b"istActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateReque"
-        b"st\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f"
-        b".orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit."
-        b"node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.Mig"
-        b"rateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSche"
-        b"maResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse"
-        b"0\x01\x12K\x0a\x0aLoadStates\x12\x1d.orbit.node.LoadStatesRequest\x1a\x1e.orbit.node.LoadStatesResponseb\x06"
-        b"proto3",
+        b"\x06record\"\xce\x01\x0a\x11LoadStatesRequest\x12\x10\x0a\x03ids\x18\x01 \x03(\x09R\x03ids\x12\x1c\x0a\x09do"
+        b"cuments\x18\x02 \x03(\x09R\x09documents\x12\x18\x0a\x07replace\x18\x03 \x01(\x08R\x07replace\x12\x1d\x0a\x0a"
+        b"check_only\x18\x04 \x01(\x08R\x09checkOnly\x12%\x0a\x0edropped_fields\x18\x05 \x03(\x09R\x0ddroppedFields"
+        b"\x12)\x0a\x10ignore_reminders\x18\x06 \x01(\x08R\x0fignoreReminders\"\x83\x01\x0a\x12LoadStatesResponse\x12"
+        b"\x18\x0a\x07written\x18\x01 \x01(\x0dR\x07written\x12\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing"
+        b"\x125\x0a\x08rejected\x18\x03 \x01(\x0b2\x19.orbit.node.RejectedActorR\x08rejected\"d\x0a\x0dRejectedActor"
+        b"\x12\x1a\x0a\x08position\x18\x01 \x01(\x0dR\x08position\x12\x16\x0a\x06reason\x18\x02 \x01(\x09R\x06reason"
+        b"\x12\x1f\x0a\x0blacks_class\x18\x03 \x01(\x08R\x0alacksClass2\x84\x05\x0a\x0cStateService\x12K\x0a\x0aListAc"
+        b"tors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b"
+        b".orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.R"
+        b"epairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSch"
+        b"emaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRe"
+        b"quest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest"
+        b"\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.or"
+        b"bit.node.ReadStatesResponse0\x01\x12K\x0a\x0aLoadStates\x12\x1d.orbit.node.LoadStatesRequest\x1a\x1e.orbit.n"
+        b"ode.LoadStatesResponseb\x06proto3",
     },
 )

@@ -151,22 +151,21 @@ FILES: tuple[bytes, ...] = (
     b"\x06prefix\x12\x14\x0a\x05watch\x18\x03 \x01(\x08R\x05watch\"]\x0a\x12ReadStatesResponse\x12(\x0a\x04rows\x18"
     b"\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isCurrent\"2"
     b"\x0a\x08StateRow\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record\""
-    b"\xcf\x01\x0a\x11LoadStatesRequest\x12/\x0a\x06actors\x18\x01 \x03(\x0b2\x17.orbit.node.LoadedActorR\x06actors"
-    b"\x12\x18\x0a\x07replace\x18\x02 \x01(\x08R\x07replace\x12\x1d\x0a\x0acheck_only\x18\x03 \x01(\x08R\x09checkOnly"
-    b"\x12%\x0a\x0edropped_fields\x18\x04 \x03(\x09R\x0ddroppedFields\x12)\x0a\x10ignore_reminders\x18\x05 \x01(\x08R"
-    b"\x0fignoreReminders\"1\x0a\x0bLoadedActor\x12\x0e\x0a\x02id\x18\x01 \x01(\x09R\x02id\x12\x12\x0a\x04json\x18\x02"
-    b" \x01(\x09R\x04json\"\x83\x01\x0a\x12LoadStatesResponse\x12\x18\x0a\x07written\x18\x01 \x01(\x0dR\x07written\x12"
-    b"\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing\x125\x0a\x08rejected\x18\x03 \x01(\x0b2\x19.orbit.node.Rej"
-    b"ectedActorR\x08rejected\"d\x0a\x0dRejectedActor\x12\x1a\x0a\x08position\x18\x01 \x01(\x0dR\x08position\x12\x16"
-    b"\x0a\x06reason\x18\x02 \x01(\x09R\x06reason\x12\x1f\x0a\x0blacks_class\x18\x03 \x01(\x08R\x0alacksClass2\x84\x05"
-    b"\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsRe"
-    b"sponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bR"
-    b"epairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema"
-    b"\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.o"
-    b"rbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.A"
-    b"cceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequ"
-    b"est\x1a\x1e.orbit.node.ReadStatesResponse0\x01\x12K\x0a\x0aLoadStates\x12\x1d.orbit.node.LoadStatesRequest\x1a"
-    b"\x1e.orbit.node.LoadStatesResponseb\x06proto3",
+    b"\xce\x01\x0a\x11LoadStatesRequest\x12\x10\x0a\x03ids\x18\x01 \x03(\x09R\x03ids\x12\x1c\x0a\x09documents\x18\x02 "
+    b"\x03(\x09R\x09documents\x12\x18\x0a\x07replace\x18\x03 \x01(\x08R\x07replace\x12\x1d\x0a\x0acheck_only\x18\x04 "
+    b"\x01(\x08R\x09checkOnly\x12%\x0a\x0edropped_fields\x18\x05 \x03(\x09R\x0ddroppedFields\x12)\x0a\x10ignore_remind"
+    b"ers\x18\x06 \x01(\x08R\x0fignoreReminders\"\x83\x01\x0a\x12LoadStatesResponse\x12\x18\x0a\x07written\x18\x01 "
+    b"\x01(\x0dR\x07written\x12\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing\x125\x0a\x08rejected\x18\x03 \x01"
+    b"(\x0b2\x19.orbit.node.RejectedActorR\x08rejected\"d\x0a\x0dRejectedActor\x12\x1a\x0a\x08position\x18\x01 \x01("
+    b"\x0dR\x08position\x12\x16\x0a\x06reason\x18\x02 \x01(\x09R\x06reason\x12\x1f\x0a\x0blacks_class\x18\x03 \x01("
+    b"\x08R\x0alacksClass2\x84\x05\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a"
+    b"\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.Ge"
+    b"tStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateRespo"
+    b"nse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q"
+    b"\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcc"
+    b"eptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12"
+    b"\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01\x12K\x0a\x0aLoadStates\x12\x1d.orbi"
+    b"t.node.LoadStatesRequest\x1a\x1e.orbit.node.LoadStatesResponseb\x06proto3",
 )
 
 COMMENTS: dict[str, str] = {
@@ -442,14 +441,12 @@ COMMENTS: dict[str, str] = {
     'orbit.node.StateRow.id': "The actor's ID in the store.",
     'orbit.node.StateRow.record': 'A JSON object with `format`, `schema`, `state` and perhaps `tags`; empty if the actor was deleted.',
     'orbit.node.LoadStatesRequest': 'A batch of `load()` or of `orbit-net state import`.',
-    'orbit.node.LoadStatesRequest.actors': 'The actors, of any types for which the node has classes.',
+    'orbit.node.LoadStatesRequest.ids': 'The IDs of the actors, of any types for which the node has classes.',
+    'orbit.node.LoadStatesRequest.documents': 'For each ID, an object as `orbit-net state show --json` prints it. `state`, `schema` and `reminders` are read.',
     'orbit.node.LoadStatesRequest.replace': 'Whether to overwrite the actors that exist.',
     'orbit.node.LoadStatesRequest.check_only': 'Whether only to validate the actors.',
     'orbit.node.LoadStatesRequest.dropped_fields': 'The unknown fields that are discarded, as `Type.field`. Any other makes its actor invalid.',
     'orbit.node.LoadStatesRequest.ignore_reminders': 'Whether to read each actor as if it had no `reminders`.',
-    'orbit.node.LoadedActor': 'One actor of a batch.',
-    'orbit.node.LoadedActor.id': "The actor's ID in the store.",
-    'orbit.node.LoadedActor.json': 'An object as `orbit-net state show --json` prints it, of which `state`, `schema` and `reminders` are read.',
     'orbit.node.LoadStatesResponse': 'The outcome for the actors before the rejected one, or for all.',
     'orbit.node.LoadStatesResponse.written': 'The number of actors that were written.',
     'orbit.node.LoadStatesResponse.differing': 'The IDs of the actors that were skipped, although they are stored with other content.',
