@@ -121,8 +121,11 @@ def _object_in(text: str) -> dict[str, Any]:
 def _check_header(fields: dict[str, Any], *, is_first: bool) -> None:
     if not is_first:
         raise ValueError("the header of an export must be the first line; import each export separately")
-    if fields[_MARK] != _FORMAT:
+    version = fields[_MARK]
+    if type(version) is int and version > _FORMAT:
         raise ValueError("the export has a newer format: use the version of orbit_net that wrote it")
+    if version != _FORMAT:
+        raise ValueError(f"the header of an export must be {HEADER}")
 
 
 def _check_count(given: object, count: int, *, has_header: bool) -> None:
