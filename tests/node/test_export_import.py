@@ -266,6 +266,18 @@ async def test_file_loads_as_editors_and_shells_save_it(cli, write, tmp_path, mo
             assert "3 were already stored" in await cli("state import", address, file, *KEEP)
 
 
+async def test_store_in_memory_is_not_exported_as_an_empty_one(cli):
+    node = OrbitNode(NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0", "data": ":memory:"}))
+    node.register(Item)
+    async with node:
+        await node.wait_ready()
+        assert await node.actors.load(Item, [("tea", Price())]) == 1
+        status, output = await cli.attempt("state export", node.address)
+    assert status == 1
+    assert "only in memory" in output
+    assert '"count"' not in output
+
+
 async def test_node_of_0_14_is_named_as_the_cause(cli, write, tmp_path, monkeypatch):
     async def as_in_0_14(service, request):
         raise GRPCError(Status.UNIMPLEMENTED, "unknown method")

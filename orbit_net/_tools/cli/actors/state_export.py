@@ -12,14 +12,18 @@ from typing import TYPE_CHECKING, Annotated
 import anyio
 import typer
 
-from orbit_net._actors.state.ids import id_of
+from orbit_net._actors.state.ids import id_for
 from orbit_net._actors.state.store import SCHEMAS, is_actor
 from orbit_net._tools.cli.actors.export_file import HEADER, last_line
 from orbit_net._tools.cli.actors.state_actors import json_text, naming, with_readable_times
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
+from orbit_net._tools.cli.etcd.session import any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
-from orbit_net.model import AddressableReference, NoKey
+from orbit_net.errors import RpcError
+from orbit_net.proto.orbit.node import ListActorsRequest
+from orbit_net.proto.orbit.node.services import StateServiceStub
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
     from orbit_net._actors.state.store import Record
@@ -48,14 +52,31 @@ def export(
     """
     if bool(target) == (file is not None):
         raise CommandError("give either a TARGET or --file BACKUP", 2)
-    selected = {id_of(AddressableReference(argument_text(name), NoKey())) for name in types or ()}
+    printer = _Printer({id_for(argument_text(name), None) for name in types or ()})
     if file is not None:
-        _export_file(file, selected, needs_store=False)
+        _print_file(file, printer)
+        printer.finish()
         return
     with TemporaryDirectory() as folder:
         saved = Path(folder, "backup")
         has_raft = _save(target, connection, saved)
-        _export_file(saved, selected, needs_store=has_raft)
+        has_store = _print_file(saved, printer)
+    if has_raft and not has_store:
+        raise CommandError("Raft had no leader during the export: check 'orbit-net status', and repeat the command")
+    if not has_store and anyio.run(_has_actors, target, connection):
+        raise CommandError("the node keeps its actors only in memory, which no export or backup reads: set node.data")
+    printer.finish()
+
+
+async def _has_actors(target: str, connection: ConnectionOptions) -> bool:
+    async with any_member(target, connection) as channel:
+        try:
+            page = await StateServiceStub(channel, **connection.for_calls()).list_actors(ListActorsRequest())
+        except RpcError as error:
+            if error.status in (Status.UNIMPLEMENTED, Status.FAILED_PRECONDITION):  # it has no store
+                return False
+            raise
+    return bool(page.actors or page.next_page_token)
 
 
 def _save(target: str, connection: ConnectionOptions, file: Path) -> bool:
@@ -75,7 +96,8 @@ def _save(target: str, connection: ConnectionOptions, file: Path) -> bool:
     return has_raft
 
 
-def _export_file(file: Path, selected: set[str], *, needs_store: bool) -> None:
+def _print_file(file: Path, printer: "_Printer") -> bool:
+    """Print the actors of a backup, and return whether it has a store for them."""
     from orbit_net._operations.backup.file import open_backup  # noqa: PLC0415 - the other commands need no backups
     from orbit_net._tools.cli.actors.backup_actors import BackupActors  # noqa: PLC0415
 
@@ -84,17 +106,14 @@ def _export_file(file: Path, selected: set[str], *, needs_store: bool) -> None:
             if backup.parts is None:
                 raise CommandError(f"{file} is not a file of 'orbit-net backup'")
             actors = BackupActors(backup.parts)
-            printer = _Printer(selected)
             printer.print_all(actors)
     except ConnectionError:  # the reader of the output has exited
         raise
     except OSError as error:
         raise CommandError(f"failed to export {file}: {error.strerror or error}") from error
-    if needs_store and not actors.has_store:
-        raise CommandError("Raft had no leader during the export: check 'orbit-net status', and repeat the command")
-    if actors.has_participants and not selected:
+    if actors.has_participants:
         print_lines(["orbit-net: the states of transaction participants are left out; only a backup has them"])
-    printer.finish()
+    return actors.has_store
 
 
 class _Printer:
