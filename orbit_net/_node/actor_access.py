@@ -9,7 +9,7 @@ from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Sequence
+    from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
     from uuid import UUID
 
     from orbit_net._actors.classes.actor import Actor as Stateful
@@ -133,3 +133,25 @@ class ActorAccess(Openable):
         ``key`` selects one actor. With ``initial=False`` it yields only the changes after the iteration has started.
         """
         return self._open_states().watch_iterator(actor_type, prefix, key, initial=initial)
+
+    async def load(
+        self,
+        actor_class: type[Stateful[State]],
+        rows: Iterable[tuple[Any, State]] | AsyncIterable[tuple[Any, State]],
+        *,
+        replace: bool = False,
+    ) -> int:
+        """Store an actor for each ``(key, state)``, without calling a method. Return how many were written.
+
+        ``rows`` may have any length. An actor that exists is skipped, so a load can be repeated; a warning reports
+        those with another state. With ``replace`` it gets the new state, and keeps its reminders. A load is no
+        transaction: after an error, the rows before the one that it names are stored.
+
+        Raises:
+            ConfigurationError: A key or a state is invalid, or this node lacks the class.
+            StorageError: The group has no leader.
+        """
+        from orbit_net._actors.client.loading import Load  # noqa: PLC0415 - only if used
+
+        self._open_states()
+        return await Load(actor_class, self._engine().loader.load, replace=replace).run(rows)

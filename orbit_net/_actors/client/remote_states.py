@@ -110,7 +110,7 @@ class RemoteStates:
         errors = []
         plain = None
         for target in self._targets():
-            stream = _Stream(StateServiceStub(await self._channel(target)).read_states(request))
+            stream = _Stream(StateServiceStub(await self.channel(target)).read_states(request))
             try:
                 await stream.start()
             except RpcError as error:
@@ -125,7 +125,8 @@ class RemoteStates:
             return plain
         raise next((error for error in errors if error.status is not Status.UNIMPLEMENTED), errors[0])
 
-    async def _channel(self, target: str) -> Channel:
+    async def channel(self, target: str) -> Channel:
+        """Return the open channel to a node."""
         if not self._is_open():
             raise ConfigurationError("the client is not open: use it inside 'async with'")
         if target not in self._channels:

@@ -42,6 +42,8 @@ __all__ = [
     "ListTransactionsResponse",
     "ListedActor",
     "ListedReminder",
+    "LoadStatesRequest",
+    "LoadStatesResponse",
     "MemberReport",
     "MethodReport",
     "MigrateStateRequest",
@@ -54,6 +56,7 @@ __all__ = [
     "ReachReport",
     "ReadStatesRequest",
     "ReadStatesResponse",
+    "RejectedActor",
     "RepairStateRequest",
     "RepairStateResponse",
     "ResolveTransactionRequest",
@@ -616,6 +619,43 @@ class ListedReminder(_pb.Message, name="orbit.node.ListedReminder", pool=default
 
 
 @_pb.dataclass
+class LoadStatesRequest(_pb.Message, name="orbit.node.LoadStatesRequest", pool=default_message_pool):
+    """A batch of `load()` or of `orbit-net state import`."""
+
+    ids: "list[str]" = _pb.declare(1, "string", repeated=True)
+    """The IDs of the actors, of any types for which the node has classes."""
+
+    documents: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """For each ID, an object as `orbit-net state show --json` prints it. `state`, `schema` and `reminders` are read."""
+
+    replace: "bool" = _pb.declare(3, "bool")
+    """Whether to overwrite the actors that exist."""
+
+    check_only: "bool" = _pb.declare(4, "bool")
+    """Whether only to validate the actors."""
+
+    dropped_fields: "list[str]" = _pb.declare(5, "string", repeated=True)
+    """The unknown fields that are discarded, as `Type.field`. Any other makes its actor invalid."""
+
+    ignore_reminders: "bool" = _pb.declare(6, "bool")
+    """Whether to read each actor as if it had no `reminders`."""
+
+
+@_pb.dataclass
+class LoadStatesResponse(_pb.Message, name="orbit.node.LoadStatesResponse", pool=default_message_pool):
+    """The outcome for the actors before the rejected one, or for all."""
+
+    written: "int" = _pb.declare(1, "uint32")
+    """The number of actors that were written."""
+
+    differing: "list[str]" = _pb.declare(2, "string", repeated=True)
+    """The IDs of the actors that were skipped, although they are stored with other content."""
+
+    rejected: "RejectedActor | None" = _pb.declare(3, "message", optional=True)
+    """The first invalid actor."""
+
+
+@_pb.dataclass
 class MemberReport(_pb.Message, name="orbit.node.MemberReport", pool=default_message_pool):
     """A node in the directory."""
 
@@ -826,6 +866,20 @@ class ReadStatesResponse(_pb.Message, name="orbit.node.ReadStatesResponse", pool
 
     unreadable: "str" = _pb.declare(5, "string")
     """Unless it is empty, the query has failed, because the class cannot read the state that this message names."""
+
+
+@_pb.dataclass
+class RejectedActor(_pb.Message, name="orbit.node.RejectedActor", pool=default_message_pool):
+    """An invalid actor of a batch."""
+
+    position: "int" = _pb.declare(1, "uint32")
+    """Its position in the batch, from 0."""
+
+    reason: "str" = _pb.declare(2, "string")
+    """The cause."""
+
+    lacks_class: "bool" = _pb.declare(3, "bool")
+    """Whether this node has no class for it, which another one may have."""
 
 
 @_pb.dataclass
@@ -1196,13 +1250,21 @@ _pb.register_files(
         b"rows\x18\x01 \x03(\x0b2\x14.orbit.node.StateRowR\x04rows\x12\x1d\x0a\x0ais_current\x18\x02 \x01(\x08R\x09isC"
         b"urrent\x12\x1f\x0a\x0bis_filtered\x18\x03 \x01(\x08R\x0aisFiltered\x12\x14\x0a\x05count\x18\x04 \x01(\x04R"
         b"\x05count\x12\x1e\x0a\x0aunreadable\x18\x05 \x01(\x09R\x0aunreadable\"2\x0a\x08StateRow\x12\x0e\x0a\x02id"
-        b"\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record2\xb7\x04\x0a\x0cStateService"
-        b"\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a\x1e.orbit.node.ListActorsResponse\x12E\x0a"
-        b"\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.node.GetStateResponse\x12N\x0a\x0bRepairState"
-        b"\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairStateResponse\x12N\x0a\x0bCheckSchema\x12"
-        b"\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResponse\x12Q\x0a\x0cMigrateState\x12\x1f.o"
-        b"rbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.no"
-        b"de.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M\x0a\x0aReadStates\x12\x1d.orbit.node.ReadSt"
-        b"atesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01b\x06proto3",
+        b"\x18\x01 \x01(\x09R\x02id\x12\x16\x0a\x06record\x18\x02 \x01(\x09R\x06record\"\xce\x01\x0a\x11LoadStatesRequ"
+        b"est\x12\x10\x0a\x03ids\x18\x01 \x03(\x09R\x03ids\x12\x1c\x0a\x09documents\x18\x02 \x03(\x09R\x09documents"
+        b"\x12\x18\x0a\x07replace\x18\x03 \x01(\x08R\x07replace\x12\x1d\x0a\x0acheck_only\x18\x04 \x01(\x08R\x09checkO"
+        b"nly\x12%\x0a\x0edropped_fields\x18\x05 \x03(\x09R\x0ddroppedFields\x12)\x0a\x10ignore_reminders\x18\x06 \x01"
+        b"(\x08R\x0fignoreReminders\"\x83\x01\x0a\x12LoadStatesResponse\x12\x18\x0a\x07written\x18\x01 \x01(\x0dR\x07w"
+        b"ritten\x12\x1c\x0a\x09differing\x18\x02 \x03(\x09R\x09differing\x125\x0a\x08rejected\x18\x03 \x01(\x0b2\x19."
+        b"orbit.node.RejectedActorR\x08rejected\"d\x0a\x0dRejectedActor\x12\x1a\x0a\x08position\x18\x01 \x01(\x0dR\x08"
+        b"position\x12\x16\x0a\x06reason\x18\x02 \x01(\x09R\x06reason\x12\x1f\x0a\x0blacks_class\x18\x03 \x01(\x08R"
+        b"\x0alacksClass2\x84\x05\x0a\x0cStateService\x12K\x0a\x0aListActors\x12\x1d.orbit.node.ListActorsRequest\x1a"
+        b"\x1e.orbit.node.ListActorsResponse\x12E\x0a\x08GetState\x12\x1b.orbit.node.GetStateRequest\x1a\x1c.orbit.nod"
+        b"e.GetStateResponse\x12N\x0a\x0bRepairState\x12\x1e.orbit.node.RepairStateRequest\x1a\x1f.orbit.node.RepairSt"
+        b"ateResponse\x12N\x0a\x0bCheckSchema\x12\x1e.orbit.node.CheckSchemaRequest\x1a\x1f.orbit.node.CheckSchemaResp"
+        b"onse\x12Q\x0a\x0cMigrateState\x12\x1f.orbit.node.MigrateStateRequest\x1a .orbit.node.MigrateStateResponse"
+        b"\x12Q\x0a\x0cAcceptSchema\x12\x1f.orbit.node.AcceptSchemaRequest\x1a .orbit.node.AcceptSchemaResponse\x12M"
+        b"\x0a\x0aReadStates\x12\x1d.orbit.node.ReadStatesRequest\x1a\x1e.orbit.node.ReadStatesResponse0\x01\x12K\x0a"
+        b"\x0aLoadStates\x12\x1d.orbit.node.LoadStatesRequest\x1a\x1e.orbit.node.LoadStatesResponseb\x06proto3",
     },
 )
