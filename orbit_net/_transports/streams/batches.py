@@ -31,8 +31,7 @@ from orbit_net.model import Int32Key, Int64Key, Invocation, InvocationValue, Nod
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from orbit_net._transports.streams.pending_invocation import PendingInvocation
-    from orbit_net.model import AddressableReference, Key
+    from orbit_net.model import AddressableReference, Key, Message
 
 _MAX_ROW: Final = 4_096
 """Bytes of one invocation or result. For a longer one, a message of its own costs little beside its JSON."""
@@ -55,22 +54,21 @@ class BatchWriter:
         self._size = 0.0
         self.is_full = False
 
-    def add(self, pending: PendingInvocation, now: float) -> bool:
+    def add(self, message: Message, timeout_ms: int) -> bool:
         """Add a request, and return True, unless it needs a message of its own."""
-        message = pending.message
         invocation = message.content
-        if not isinstance(invocation, Invocation) or message.target or message.attempts or pending.lease:
+        if not isinstance(invocation, Invocation) or message.target or message.attempts:
             return False
-        if invocation.reason or invocation.callers or invocation.declined or invocation.wrapped or pending.client:
+        if invocation.reason or invocation.callers or invocation.declined or invocation.wrapped:
             return False
         reference = invocation.reference
-        if pending.size > _MAX_ROW or len(reference.addressable_type) > MAX_NAME:
+        if len(invocation.arguments) > _MAX_ROW or len(reference.addressable_type) > MAX_NAME:
             return False
         key = reference.key
         key_text = "s" + key.key if type(key) is StringKey else _key_text(key)
         header = invocation.header if isinstance(invocation, DurableInvocation) else ""
         context = write_json(invocation.context) if invocation.context else ""
-        head = f"{message.message_id}\0{pending.timeout_ms(now)}\0{reference.addressable_type}"
+        head = f"{message.message_id}\0{timeout_ms}\0{reference.addressable_type}"
         # Not formatted: the member of a ``(str, Enum)`` would become its name.
         row = _SEPARATOR.join((head, key_text, invocation.method, invocation.arguments, header, context))
         size = _size_of(row, _CALL_FIELDS)

@@ -302,20 +302,19 @@ class LinkStreams:
         """Take the next requests for a stream, up to one that must travel alone. None if the ``first`` must."""
         in_flight = self._in_flight
         writer = BatchWriter()
-        if not writer.add(first, now):
-            return None
-        in_flight.take(first, stream)
-        while not writer.is_full:
-            if self._credentials.vary:
-                pending, its_stream = self._choose()
-                if pending is None or its_stream is not stream or not pending.credential:
-                    break
-            elif (pending := in_flight.first()) is None:
-                break
-            if not writer.add(pending, now):
+        pending: PendingInvocation | None = first
+        # A batch has no fields for a lease, or for the client of a forwarded request.
+        while pending is not None and not (writer.is_full or pending.lease or pending.client):
+            if not writer.add(pending.message, pending.timeout_ms(now)):
                 break
             in_flight.take(pending, stream)
-        return writer.batch()
+            pending = self._next_for(stream) if self._credentials.vary else in_flight.first()
+        return None if pending is first else writer.batch()
+
+    def _next_for(self, stream: LinkStream) -> PendingInvocation | None:
+        """Return the next request, if it has the credential of this stream."""
+        pending, its_stream = self._choose()
+        return pending if pending is not None and its_stream is stream and pending.credential else None
 
     async def _send_no_request(self) -> None:
         """Send a barrier if one is needed. Otherwise close idle streams, and wait for work."""

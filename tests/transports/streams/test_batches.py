@@ -54,7 +54,7 @@ def sent(message):
 def test_invocations_arrive_as_they_would_alone(contents):
     requests = [request(content, number) for number, content in enumerate(contents, 1)]
     writer = BatchWriter()
-    assert all(writer.add(each, 0.0) for each in requests)
+    assert all(writer.add(each.message, each.timeout_ms(0.0)) for each in requests)
     together = invocations_in(sent(writer.batch()).batch, CLIENT)
     alone = [opened(sent(each.wire(0.0, unidentified=False))) for each in requests]
     assert [each.to_proto() for each in together] == [each.to_proto() for each in alone]
@@ -89,7 +89,7 @@ ALONE = {
 
 @pytest.mark.parametrize("pending", ALONE.values(), ids=ALONE)
 def test_request_that_the_format_would_change_travels_alone(pending):
-    assert not BatchWriter().add(pending, 0.0)
+    assert not BatchWriter().add(pending.message, 1)
 
 
 @pytest.mark.parametrize(
@@ -111,9 +111,9 @@ def test_results_end_before_one_that_does_not_fit(content, source):
 def test_fullest_batch_is_accepted_and_decoded_in_one_step():
     writer, count = BatchWriter(), 0
     while not writer.is_full:
-        count += writer.add(request(Invocation(AddressableReference("W", NoKey()), "m", "")), 0.0)
+        count += writer.add(request(Invocation(AddressableReference("W", NoKey()), "m", "")).message, 1)
     assert len(invocations_in(writer.batch().batch, CLIENT)) == count <= MAX_CALLS
-    assert writer.add(request(Invocation(ANN, "pay", "x" * 3_900)), 0.0)
+    assert writer.add(request(Invocation(ANN, "pay", "x" * 3_900)).message, 1)
     assert len(writer.batch().SerializeToString()) < 32 * 1_024
 
 
