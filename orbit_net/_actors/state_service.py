@@ -6,6 +6,7 @@ import json
 import logging
 import re
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 import anyio
@@ -102,24 +103,36 @@ class StateKeeper(Protocol):
         """Store a batch of actors. Raises :class:`StorageError` and :class:`ConfigurationError`."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StateAccess:
+    """The checks of the current call, each of which raises unless the caller has the right."""
+
+    check_reader: Callable[[], None]
+    """To list, query and watch."""
+    check_loader: Callable[[], None]
+    """To load."""
+    check_operator: Callable[[], None]
+    """To do anything else."""
+
+
 class StateService(StateServiceBase):
-    """Reads go to the store, and need no class. ``check_operator`` raises unless the caller may use the service.
+    """Reads go to the store, and need no class.
 
     The package of actor classes is imported on first use, since plain actors need none.
     """
 
-    def __init__(self, keeper: StateKeeper, check_operator: Callable[[], None]) -> None:
+    def __init__(self, keeper: StateKeeper, access: StateAccess) -> None:
         self._keeper = keeper
-        self._check_operator = check_operator
+        self._access = access
 
     def _store(self) -> StateStore:
         """Check that the caller is an operator, and return the store."""
-        self._check_operator()
+        self._access.check_operator()
         return self._keeper.store()
 
     async def list_actors(self, request: ListActorsRequest) -> ListActorsResponse:
         """Return a page of actors."""
-        self._check_reader()
+        self._access.check_reader()
         limit = min(request.page_size or MAX_PAGE, MAX_PAGE)
         if request.prefix and not request.type:
             raise GRPCError(Status.INVALID_ARGUMENT, "a key prefix needs an actor type")
@@ -130,9 +143,6 @@ class StateService(StateServiceBase):
         if request.failing:
             return _failing_page(found, after)
         return ListActorsResponse(actors=list(map(_listed, found)), next_page_token=after)
-
-    def _check_reader(self) -> None:
-        self._store()
 
     async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
         if await self._keeper.is_unused():
@@ -226,7 +236,7 @@ class StateService(StateServiceBase):
 
     async def read_states(self, request: ReadStatesRequest) -> AsyncIterator[ReadStatesResponse]:
         """Send the pages of a query or a watch. For a query that this node cannot run, send a plain scan."""
-        self._check_reader()
+        self._access.check_reader()
         name = _type(request.type)
         from orbit_net._actors.classes.records.queries import Query  # noqa: PLC0415 - see the class
 
@@ -348,12 +358,9 @@ class StateService(StateServiceBase):
             return error.message or error.status.name
         return "" if outcome.status == Status.NOT_FOUND.name else outcome.reason
 
-    def _check_loader(self) -> None:
-        self._check_reader()
-
     async def load_states(self, request: LoadStatesRequest) -> LoadStatesResponse:
         """Store a batch of actors, and log who did."""
-        self._check_loader()
+        self._access.check_loader()
         if len(request.ids) != len(request.documents):
             raise GRPCError(Status.INVALID_ARGUMENT, "the request does not have one document for each ID")
         batch = Batch(

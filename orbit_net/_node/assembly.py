@@ -197,11 +197,14 @@ class _Components:
             yield self._connection_service()
         if self.states is not None:
             from orbit_net._actors.replicated.state_service import GroupStateService  # noqa: PLC0415 - see the module
+            from orbit_net._actors.state_service import StateAccess  # noqa: PLC0415 - see the module
 
-            check_operator = partial(operator.check, changes=True)
-            check_reader = partial(operator.check_reader, arguments.may_read)
-            check_loader = partial(operator.check_reader, None)  # may_read grants no write
-            yield GroupStateService(self.states, self.engine, check_operator, check_reader, check_loader)
+            access = StateAccess(
+                check_reader=partial(operator.check_reader, arguments.may_read),
+                check_loader=operator.check_secret,
+                check_operator=partial(operator.check, changes=True),
+            )
+            yield GroupStateService(self.states, self.engine, access)
         yield BackupService(arguments.topology, operator, self._new_backup)
 
     def _connection_service(self) -> object:

@@ -103,6 +103,15 @@ class CommonOperatorService(OperatorServiceBase):
             reason = "reading all states needs an operator, the cluster's secret, or the consent of the node's may_read"
             raise self._gate.refusal(call.peer, reason)
 
+    def check_secret(self) -> None:
+        """Raise PERMISSION_DENIED unless the caller is an operator, or has the secret with which it could be one."""
+        call = current_call()
+        check_authorized(self._gate, call)
+        identity = call.peer.identity
+        if isinstance(identity, NodeId) and self._security is not None and self._security.proves(call.peer, identity):
+            return
+        self.check_operator()
+
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""
         if self._trusts_loopback and is_local(peer):

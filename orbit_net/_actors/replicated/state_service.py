@@ -10,11 +10,11 @@ from grpclib.exceptions import GRPCError
 
 from orbit_net._actors.replicated.store import ACCEPT_OPTION
 from orbit_net._actors.state.ids import id_of
-from orbit_net._actors.state_service import StateService, reading
+from orbit_net._actors.state_service import StateAccess, StateService, reading
 from orbit_net.server import current_call
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from orbit_net._actors.classes.records.queries import Query
     from orbit_net._actors.classes.repair import Outcome, Repair
@@ -98,26 +98,11 @@ class GroupStateKeeper:
 
 
 class GroupStateService(StateService):
-    """``check_reader`` raises unless the caller may list, scan and watch, and ``check_loader`` unless it may load."""
+    """Lists and watches a group's actors, and those that take part in transactions."""
 
-    def __init__(
-        self,
-        states: GroupStates,
-        actors: GroupActors | None,
-        check_operator: Callable[[], None],
-        check_reader: Callable[[], None],
-        check_loader: Callable[[], None],
-    ) -> None:
-        super().__init__(GroupStateKeeper(states, actors), check_operator)
+    def __init__(self, states: GroupStates, actors: GroupActors | None, access: StateAccess) -> None:
+        super().__init__(GroupStateKeeper(states, actors), access)
         self._states = states
-        self._check = check_reader
-        self._check_load = check_loader
-
-    def _check_reader(self) -> None:
-        self._check()
-
-    def _check_loader(self) -> None:
-        self._check_load()
 
     async def _list(self, actor_type: str, prefix: str, after: str, limit: int) -> tuple[Sequence[Listed], str]:
         return await self._states.page(actor_type, prefix, after, limit)

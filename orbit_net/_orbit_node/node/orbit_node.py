@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 import anyio
 
 from orbit_net._actors.actor_type import is_typed
-from orbit_net._actors.state_service import StateService
+from orbit_net._actors.state_service import StateAccess, StateService
 from orbit_net._base.aio.closing import run_close, wait_for_close
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import TaskOwner
@@ -178,12 +178,17 @@ class OrbitNode(Openable):
         channelz: ChannelzRegistry,
     ) -> Server:
         config, security = self.config, self.config.security
+        state_access = StateAccess(
+            check_reader=self._operators.check_secret,
+            check_loader=self._operators.check_secret,
+            check_operator=partial(self._operators.check, changes=True),
+        )
         served: list[Any] = [
             self.actors.service,
             OrbitHealthService(self.health),
             GrpcHealthService(self.health),
             self._operators,
-            StateService(NodeStateKeeper(self._parts), partial(self._operators.check, changes=True)),
+            StateService(NodeStateKeeper(self._parts), state_access),
             *services,
             *(service for feature in self._parts.features for service in feature.services),
         ]

@@ -13,7 +13,7 @@ from orbit_net._orbit_node.node.gates import join_gate
 from orbit_net._orbit_node.node.readiness import Stage
 from orbit_net.actors import LinkSettings, connect
 from orbit_net.client import Channel
-from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout
+from orbit_net.errors import ConfigurationError, InvocationFailed, OrbitTimeout, RpcError
 from orbit_net.model import AddressableReference, Invocation, Message, MessageConverter, key_of
 from orbit_net.node import NodeConfig, NodeSettings, OrbitNode
 from orbit_net.observe import InvocationRetried, observe
@@ -26,6 +26,7 @@ from support.settle import until
 from support.state_stores import relay
 from support.tcp_link import tcp_link
 from support.timeouts import HANG
+from support.wallets import Purse, Wallet
 
 pytestmark = pytest.mark.anyio
 
@@ -131,6 +132,27 @@ async def test_secured_cluster_authorizes_the_client(site):
         async with connect(a.address, tls=tls) as cluster:
             with pytest.raises(InvocationFailed, match="the secret is required"):
                 await cluster.actor(Tally, 1).add(1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("identify", [None, lambda peer: None], ids=["default", "identify"])
+async def test_secret_lets_a_client_load_and_query_unless_it_identifies_no_node(tmp_path, identify):
+    secret = ClusterSecret("0123456789abcdef")
+    settings = NodeSettings("a", data=tmp_path)
+    security = ClusterSecurity(secret=secret, identify=identify)
+    node = OrbitNode(NodeConfig(node=settings, peers={"a": f"127.0.0.1:{free_ports(1)[0]}"}, security=security))
+    node.register(Wallet)
+    async with node, connect(node.address) as stranger:
+        async with connect(node.address, security=ClusterSecurity(secret=secret)) as client:
+            if identify is None:
+                assert await client.load(Wallet, [("ann", Purse())]) == 1
+                assert await client.count(Wallet) == 1
+                assert [key async for key in client.keys(Wallet)] == ["ann"]
+            refused = stranger if identify is None else client
+            with pytest.raises(RpcError, match="requires a node's certificate"):
+                await refused.count(Wallet)
+            with pytest.raises(RpcError, match="requires a node's certificate"):
+                await refused.load(Wallet, [("bob", Purse())])
 
 
 # --- nodes that are not in the directory ---------------------------------------------------------
