@@ -240,10 +240,8 @@ class StateService(StateServiceBase):
         name = _type(request.type)
         from orbit_net._actors.classes.records.queries import Query  # noqa: PLC0415 - see the class
 
-        query = None
-        if not request.watch:
-            query = Query.received(name, request.prefix, request.query, self._keeper.classes().get(name))
-        is_filtered = query is not None
+        query = Query.received(name, request.prefix, request.query, self._keeper.classes().get(name))
+        is_filtered = query is not None and not request.watch
         query = query or Query(name, request.prefix)
         idle = ReadStatesResponse(is_filtered=is_filtered)
         try:

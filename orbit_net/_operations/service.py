@@ -104,13 +104,14 @@ class CommonOperatorService(OperatorServiceBase):
             raise self._gate.refusal(call.peer, reason)
 
     def check_secret(self) -> None:
-        """Raise PERMISSION_DENIED unless the caller is an operator, or has the secret with which it could be one."""
-        call = current_call()
-        check_authorized(self._gate, call)
-        identity = call.peer.identity
-        if isinstance(identity, NodeId) and self._security is not None and self._security.proves(call.peer, identity):
-            return
-        self.check_operator()
+        """Raise PERMISSION_DENIED unless the caller is an operator, or has the secret and is restricted by no hook.
+
+        ``identify`` and ``authorize`` limit what the secret grants, and were often written for calls alone.
+        """
+        security = self._security
+        is_unrestricted = security is not None and security.identify is None and security.authorize is None
+        if not (is_unrestricted and isinstance(current_call().peer.identity, NodeId)):
+            self.check(changes=True)
 
     def is_operator(self, peer: Peer) -> bool:
         """Return whether a peer may change the node, and read the state of its actors."""

@@ -126,6 +126,12 @@ ACCESS = {
         TOKEN,
         Status.PERMISSION_DENIED,
     ),
+    "the secret, and a hook that knows no load": (
+        {"authorize": lambda request: None},
+        {"anonymous": False},
+        {"security": secret()},
+        None,
+    ),
     "the secret, denied": (
         {"authorize": only_calls},
         {"anonymous": False},
@@ -152,7 +158,7 @@ async def test_reading_all_states_needs_more_than_a_token(cli, tmp_path, rules, 
                 status = await client.load(Wallet, [("bob", Purse(ONE))]) and None
             except RpcError as error:
                 status = error.status
-            assert status is (Status.PERMISSION_DENIED if "may_read" in options else denial)
+            assert status is (Status.PERMISSION_DENIED if "may_read" in options or rules else denial)
         for command in ("state show", "state delete"):
             assert (await cli.attempt(command, nodes.peers["a"], "Wallet/ann"))[0] == 64 + Status.UNAUTHENTICATED.value
 

@@ -137,7 +137,7 @@ async def test_file_of_format_1_is_imported_and_exported_unchanged(cli, tmp_path
 
         await client.actor(Account, 7).rename("Robert")
         status, output = await cli.attempt("state import", address, str(EXPORT), *KEEP)
-        assert (status, output.count("exists, and differs")) == (1, 1)
+        assert (status, output.count("earlier line, and differs")) == (1, 1)
         assert "Account/#7 exists" in output
         assert (await states(cli, address))["Account/#7"]["owner"] == "Robert"
         await cli("state import", address, str(EXPORT), *KEEP, "--replace")
@@ -176,7 +176,7 @@ async def test_state_is_stored_as_its_class_writes_it_now(cli, write, tmp_path):
         item("old", cents=150) | {"schema": 1},
         '{"type": "Item", "key": "digits", "state": {"amount": 0.10000000000000000001}}',
         '{"type": "Item", "key": "escaped", "state": {"amount": {"\\u0024value": "2"}}}',
-        item("ignored", note="x") | {"id": "Item/##5", "version": 9},
+        item(5, note="x") | {"id": "Item/##5", "version": 9},
         {"type": "Account", "key": "a", "state": {"entries": [{"$type": "Refund", "amount": "1", "why": "x"}]}},
     ]
     async with serving("group", tmp_path) as address:
@@ -212,6 +212,7 @@ BAD_LINES = [
     (item("x") | {"id": "Item/a b"}, "not the ID of an actor"),
     (item("x") | {"id": "#schema/Item"}, "not the ID of an actor"),
     (item("x") | {"id": "Account/x"}, 'of another "type"'),
+    (item("x") | {"id": "Item/y"}, 'has another "key"'),
     (item("x") | {"type": "Itme"}, "no actor class 'Itme'"),
     (item("x") | {"schema": 3}, "schema version 3"),
     (item("x") | {"schema": "2"}, "schema: it must be a positive integer"),

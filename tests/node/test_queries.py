@@ -16,7 +16,7 @@ from orbit_net._orbit_node.stores import sql
 from orbit_net._orbit_node.stores.backend import Unconfirmed
 from orbit_net.actors import Actor, connect, stored_as
 from orbit_net.client import Channel
-from orbit_net.errors import DecodeError, StorageError
+from orbit_net.errors import DecodeError, RpcError, StorageError
 from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.proto.orbit.node import ReadStatesRequest
 from orbit_net.proto.orbit.node.services import StateServiceStub
@@ -290,11 +290,16 @@ async def test_watch_without_initial_states_reports_what_changed_while_its_node_
 
 
 @pytest.mark.once
-async def test_replicated_participants_take_queries_by_key(tmp_path):
+async def test_replicated_participants_take_only_queries_that_find_their_rows(tmp_path):
     async with bank(tmp_path) as nodes, client_of(nodes) as client:
         await nodes.nodes["a"].transactions.coordinator.transact(transfer(1))
-        first, last = await rows_of(client, "Account")
-        assert await rows_of(client, "Account", reverse=True, limit=1) == [last]
-        assert await rows_of(client, "Account", after=first[0]) == [last]
+        first, _ = await rows_of(client, "Account")
+        for page in ({"reverse": True}, {"limit": 1}, {"after": first[0]}):
+            with pytest.raises(RpcError, match="takes no after, limit or reverse"):
+                await rows_of(client, "Account", **page)
+        with pytest.raises(RpcError, match="pass its key as a string"):
+            await client.get("Account", 7)
+        with pytest.raises(RpcError, match="pass its key as a string"):
+            await anext(client.watch("Account", key=7))
         assert await client.get("Account", first[0]) == first[1]
         assert await client.count("Account") == 2

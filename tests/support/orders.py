@@ -9,7 +9,10 @@ from urllib.parse import quote
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import pytest
+
 from orbit_net.actors import Actor, index, stored_as
+from orbit_net.errors import DecodeError
 from orbit_net.model import NoKey
 
 NIGHT = datetime(2026, 10, 25, tzinfo=UTC)
@@ -132,6 +135,17 @@ def expected_rows(orders, *, where, order_by, prefix="", start=None, stop=None, 
     return rows[::-1] if reverse else rows
 
 
+def _lacks_comparable_times(orders, filters):
+    order_by = filters["order_by"]
+    if order_by not in ("placed", "opens"):
+        return False
+    rows = expected_rows(orders, where={}, order_by=None, prefix=filters.get("prefix", ""))
+    values = [getattr(details, order_by) for _, details in rows]
+    stored = {value.tzinfo is None for value in values if value is not None}
+    given = {filters[bound].tzinfo is None for bound in ("start", "stop") if filters.get(bound) is not None}
+    return bool(stored and given - stored)
+
+
 async def rows_of(actors, actor_type=Order, **query):
     return [row async for row in actors.scan(actor_type, **query)]
 
@@ -139,6 +153,11 @@ async def rows_of(actors, actor_type=Order, **query):
 async def check_random_query(random, orders, readers):
     """Compare a query, its pages, its count and a ``get()`` on each pair of a reader and a class. Return its size."""
     filters = random_filters(random)
+    if _lacks_comparable_times(orders, filters):
+        for reader, kind in readers:
+            with pytest.raises(DecodeError, match="time zone"):
+                await reader.count(kind, **filters)
+        return 0
     has_integers = any(isinstance(key, int) for key, _ in expected_rows(orders, **filters))
     reverse = random.random() < 0.5 and bool(filters["order_by"] or not has_integers)
     expected = expected_rows(orders, **filters, reverse=reverse)
@@ -149,6 +168,7 @@ async def check_random_query(random, orders, readers):
         last, details = expected[first - 1]
         after = (getattr(details, filters["order_by"]), last) if filters["order_by"] else last
         after = NoKey() if after is None else after
+        after = (None, NoKey()) if after == (None, None) else after
     key = random.choice(KEYS)
     for reader, kind in readers:
         place = reader, kind, filters, reverse, limit, after

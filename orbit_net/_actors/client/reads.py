@@ -115,6 +115,7 @@ class StateReads(ABC):
         Raises:
             ConfigurationError: A field is unknown, or a value has the wrong type.
             DecodeError: The class cannot read a state. With ``where`` or ``order_by``, that may be any with the prefix.
+                Or ``start`` or ``stop`` has no time zone, and all stored times have one, or the reverse.
             StorageError: On a node, the Raft group has no leader, or the state store has failed.
             RpcError: On a client, no node can serve it, or its node is lost.
         """

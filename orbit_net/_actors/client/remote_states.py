@@ -103,7 +103,7 @@ class RemoteStates:
 
     async def watch(self, query: Query) -> Pages:
         """Return the pages of a watch. Raises :class:`RpcError`."""
-        return await self._open(ReadStatesRequest(type=query.name, prefix=query.prefix, watch=True))
+        return await self._open(ReadStatesRequest(type=query.name, prefix=query.prefix, query=query.text(), watch=True))
 
     async def _open(self, request: ReadStatesRequest) -> _Stream:
         """Return the stream of the first node that runs the request, or else of the first that sends a plain scan."""
@@ -118,7 +118,7 @@ class RemoteStates:
                     raise
                 errors.append(error)
                 continue
-            if stream.is_filtered or not (request.query or request.count):
+            if stream.is_filtered or request.watch or not (request.query or request.count):
                 return stream
             plain = plain or stream
         if plain is not None:

@@ -46,6 +46,7 @@ class Index:
     def _clear(self) -> None:
         self._entries: SortedKeys[Entry] = SortedKeys(())
         self._by_row: dict[str, Entry] = {}
+        self._zones = self.reader.new_zones()
         self._unreadable: dict[str, str] = {}
         """The error of each row that the class cannot read."""
         self._marked: dict[str, None] = {}
@@ -101,11 +102,17 @@ class Index:
             return
         if old is not None:
             self._entries.remove(old)
+            self._count_zone(old, -1)
         if new is None:
             del self._by_row[row]
         else:
             self._entries.add(new)
             self._by_row[row] = new
+            self._count_zone(new, 1)
+
+    def _count_zone(self, entry: Entry, count: int) -> None:
+        if self._zones is not None:
+            self._zones.add(entry[-2], count)
 
     def _entry_of(self, row: str) -> Entry | None:
         self._unreadable.pop(row, None)
@@ -120,15 +127,16 @@ class Index:
 
     def rows(self, query: Query) -> list[str]:
         """Return the rows of a result, in the step in which :meth:`catch_up` returns. Raises :class:`DecodeError`."""
-        self._check_readable()
+        self._check(query)
         low, high = query.span(self.reader.names, RECORD)
         return list(map(itemgetter(-1), self._entries.between(low, high, query.limit, reverse=query.reverse)))
 
     def count(self, query: Query) -> int:
         """Return the number of :meth:`rows`."""
-        self._check_readable()
+        self._check(query)
         return query.limited(self._entries.count(*query.span(self.reader.names, RECORD)))
 
-    def _check_readable(self) -> None:
+    def _check(self, query: Query) -> None:
         if self._unreadable:  # the first, as without an index
             raise DecodeError(self._unreadable[min(self._unreadable)])
+        query.check_zones(self._zones)

@@ -203,6 +203,7 @@ class GroupStates:
 
     async def scan(self, query: Query) -> HeldPages:
         """Open a scan. Raises :class:`Overloaded` beside too many others."""
+        self._check_participant(query)
         selection = await self._selection(query.name, query.prefix)
         form, start, alone = selection
         if (index := self._index_for(query)) is not None:
@@ -231,6 +232,15 @@ class GroupStates:
             return family.count(start, end_of(start)) + (alone in self.view.table)
         return (await self._filter(selection, query, counts=True)).count
 
+    def _check_participant(self, query: Query) -> None:
+        """Refuse what would miss a participant's rows, which have only string keys, and do not sort as their IDs."""
+        if self.participants(query.name) is None:
+            return
+        if "/#" in query.only:
+            raise ConfigurationError(f"{query.name} is a participant, so pass its key as a string")
+        if query.after or query.reverse or query.limit is not None:
+            raise ConfigurationError(f"{query.name} is a participant, whose scan takes no after, limit or reverse")
+
     def _hold(self, scan: HeldPages) -> HeldPages:
         held = sum(len(each.rows) for each in self._scans)
         if held + len(scan.rows) > _COPIES * len(self.view.table) + _SPARE_ROWS:
@@ -244,7 +254,7 @@ class GroupStates:
         )
 
     def _is_by_key(self, query: Query) -> bool:
-        """Return whether a result is a range of the table. The rows of participants do not sort as their IDs do."""
+        """Return whether a result is a range of the table. The row of a participant is not named by its ID."""
         return query.is_plain or not (query.fields or self.participants(query.name))
 
     async def _rows_by_key(self, selection: _Selection, query: Query) -> list[str]:
@@ -286,6 +296,7 @@ class GroupStates:
 
     async def watch(self, query: Query) -> Changes:
         """Open a watch of all actors with the query's prefix."""
+        self._check_participant(query)
         form, start, alone = await self._selection(query.name, query.prefix)
         watch = Watch(self.view, alone or start, is_prefix=True, confirms=False)
         return Changes(form, watch, lambda row: row == alone or row.startswith(start))

@@ -14,7 +14,7 @@ from orbit_net._base import sorted_keys
 from orbit_net._base.aio.slices import Breaks
 from orbit_net.actors import Actor, index, stored_as
 from orbit_net.errors import ConfigurationError, DecodeError
-from support.orders import KEYS, Details, IndexedOrder, Order, change_at_random, check_random_query, rows_of
+from support.orders import KEYS, NIGHT, Details, IndexedOrder, Order, change_at_random, check_random_query, rows_of
 
 pytestmark = pytest.mark.anyio
 
@@ -107,6 +107,8 @@ async def test_query_is_of_one_instant_although_calls_commit_between_its_slices(
         ({"stop": 5}, "stop needs order_by"),
         ({"order_by": "total", "after": "o-1"}, "the pair of the last total and key"),
         ({"after": (1, "o-1")}, "the last key"),
+        ({"order_by": "placed", "after": (None, None)}, "for the first page, pass after=None"),
+        ({"order_by": "placed", "after": ("o-1", NIGHT)}, "after has an invalid value for Details.placed"),
         ({"limit": -1}, "limit is -1"),
         ({"reverse": "no"}, "reverse is 'no'"),
     ],
@@ -140,6 +142,23 @@ async def test_reverse_without_order_by_refuses_integer_keys(actor_cluster, grou
     for query in ({}, {"where": {"number": 1}}):
         with pytest.raises(ConfigurationError, match="cannot reverse the integer keys of Ticket"):
             await rows_of(cluster, Ticket, reverse=True, **query)
+
+
+@both_engines
+@pytest.mark.parametrize("kind", [Order, IndexedOrder])
+async def test_range_of_times_is_refused_if_no_stored_time_compares_with_it(actor_cluster, group, kind):
+    naive = NIGHT.replace(tzinfo=None)
+    cluster = await actor_cluster(kind, group=group)
+    await cluster.actor(kind, "unplaced").put(Details())
+    assert await cluster.count(kind, order_by="placed", start=naive) == 0
+    await cluster.actor(kind, "a").put(Details(placed=NIGHT))
+    with pytest.raises(DecodeError, match="start has no time zone, but each stored placed has one"):
+        await cluster.count(kind, order_by="placed", start=naive)
+    await cluster.actor(kind, "b").put(Details(placed=naive))
+    assert await cluster.count(kind, order_by="placed", start=NIGHT) == 1
+    await cluster.actor(kind, "a").remove()
+    with pytest.raises(DecodeError, match="stop has a time zone, but each stored placed has none"):
+        await rows_of(cluster, kind, order_by="placed", stop=NIGHT)
 
 
 @dataclass

@@ -135,20 +135,20 @@ async def test_secured_cluster_authorizes_the_client(site):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("identify", [None, lambda peer: None], ids=["default", "identify"])
-async def test_secret_lets_a_client_load_and_query_unless_it_identifies_no_node(tmp_path, identify):
+@pytest.mark.parametrize("hook", [None, "identify", "authorize"])
+async def test_secret_lets_a_client_load_and_query_unless_a_hook_restricts_it(tmp_path, hook):
     secret = ClusterSecret("0123456789abcdef")
     settings = NodeSettings("a", data=tmp_path)
-    security = ClusterSecurity(secret=secret, identify=identify)
+    security = ClusterSecurity(secret=secret, **({hook: lambda _: None} if hook else {}))
     node = OrbitNode(NodeConfig(node=settings, peers={"a": f"127.0.0.1:{free_ports(1)[0]}"}, security=security))
     node.register(Wallet)
     async with node, connect(node.address) as stranger:
         async with connect(node.address, security=ClusterSecurity(secret=secret)) as client:
-            if identify is None:
+            if hook is None:
                 assert await client.load(Wallet, [("ann", Purse())]) == 1
                 assert await client.count(Wallet) == 1
                 assert [key async for key in client.keys(Wallet)] == ["ann"]
-            refused = stranger if identify is None else client
+            refused = stranger if hook is None else client
             with pytest.raises(RpcError, match="requires a node's certificate"):
                 await refused.count(Wallet)
             with pytest.raises(RpcError, match="requires a node's certificate"):

@@ -50,7 +50,6 @@ class Case(NamedTuple):
     member: bool
     header: str | None
     authorized: bool
-    has_secret: bool
 
 
 # --- rules: whether a call is served ---------------------------------------------------------------
@@ -74,10 +73,6 @@ def members(case):
 
 def operators(case):
     return case.member and case.authorized
-
-
-def operators_or_secret(case):
-    return (case.member or case.has_secret) and case.authorized
 
 
 def members_or_authorized(case):
@@ -179,8 +174,8 @@ TABLE = [
     *rows("orbit.node.OperatorService", authorized, "GetReport ListTransactions"),
     *rows("orbit.node.OperatorService", operators, "ResolveTransaction Drain"),
     *rows("orbit.node.OperatorService", members, "ChangeGroup"),
-    *rows("orbit.node.StateService", operators, "GetState RepairState CheckSchema MigrateState AcceptSchema"),
-    *rows("orbit.node.StateService", operators_or_secret, "ListActors ReadStates LoadStates"),
+    *rows("orbit.node.StateService", operators, "ListActors GetState RepairState CheckSchema MigrateState"),
+    *rows("orbit.node.StateService", operators, "AcceptSchema ReadStates LoadStates"),
     *rows("orbit.node.HomesService", authorized, "GetHomes"),
     *rows("orbit.node.HomesService", operators, "HandOver AcceptLoss Backup"),
     ("orbit.node.HomesService/ExchangeViews", members_or_authorized, view),
@@ -336,7 +331,7 @@ async def test_every_rpc_enforces_the_authorization_matrix_for_every_kind_of_cal
                     "cluster ID": cluster.node.raft.recognition.metadata,
                 }
                 for (path, rule, make), header, allowed in product(table, headers, (False, True)):
-                    case = Case(kind == "member", header, allowed, credentials == "secret" and name is not None)
+                    case = Case(kind == "member", header, allowed)
                     expected = rule(case)
                     # A client may be rejected for a name that it cannot prove, or that `allow` excludes.
                     if expected and not case.member and (claim != name or removed_by == "allow") and (make or header):

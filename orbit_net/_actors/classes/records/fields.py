@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -32,7 +33,7 @@ _FIELDS: Final = "__orbit_fields__"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _NAIVE: Final = -(1 << 59)
-"""Microseconds that move each naive time before all aware ones. The years 1 to 9999 have fewer."""
+"""Microseconds that move each naive time before all aware ones. The years 1 to 9999 are within half of it from 1970."""
 
 
 @total_ordering
@@ -87,6 +88,7 @@ class Field:
     """A field of a dataclass with one scalar type or enum, perhaps with None. Raises :class:`ConfigurationError`.
 
     Attributes:
+        is_time: Whether it is a ``datetime`` or a ``time``, which may or may not have a zone.
         is_computed: Whether its default may differ at each read.
         signature: Equal in two versions of a class only if they read the same value from a record.
     """
@@ -108,6 +110,7 @@ class Field:
             raise ConfigurationError(
                 f"cannot query {self._place}: a queried field must have one scalar type or enum, perhaps with None"
             )
+        self.is_time = kinds in ([datetime], [time])
         self._types = frozenset(kinds if choices is None else map(type, choices))
         self._converter = Converters(exact=True).of(hint)
         self.stored_name = stored_names(state_type, [field.name])[field.name]
@@ -133,6 +136,28 @@ class Field:
                 return LOWEST
             value = self.decode(self.encode(value))
         return value if self._rank is None else self._rank(value)
+
+
+class Zones:
+    """Counts the stored times of one field with and without a zone, by their ranks."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[bool] = Counter()
+
+    def add(self, rank: Any, count: int = 1) -> None:
+        """Count a value, or with -1 remove it."""
+        if rank is not LOWEST:
+            self._counts[is_naive(rank)] += count
+
+    def has_only_others(self, rank: int) -> bool:
+        """Return whether there are times, and Python could compare none of them with this one."""
+        naive = is_naive(rank)
+        return bool(self._counts[not naive]) and not self._counts[naive]
+
+
+def is_naive(rank: int) -> bool:
+    """Return whether the time with this rank has no zone."""
+    return rank < _NAIVE // 2
 
 
 def _members_of(hint: Any) -> list[Any]:
@@ -178,6 +203,10 @@ class FieldReader:
         self.names = tuple(names)
         self._fields = [field_of(actor_class, name) for name in names]
         self._read = state_reader(actor_class, [each.stored_name for each in self._fields if each.is_computed])
+
+    def new_zones(self) -> Zones | None:
+        """Return a count for the last field, which is that of ``order_by``. None unless it is a time."""
+        return Zones() if self._fields[-1].is_time else None
 
     def ranks(self, actor: str, text: str) -> list[Any]:
         """Return the ranks of the fields in an actor's record. Raises :class:`DecodeError`."""

@@ -11,20 +11,20 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.classes.definition import ActorDefinition
-from orbit_net._actors.classes.records.fields import HIGHEST, LOWEST, FieldReader, field_of
+from orbit_net._actors.classes.records.fields import HIGHEST, LOWEST, FieldReader, field_of, is_naive
 from orbit_net._actors.classes.records.states import state_reader
 from orbit_net._actors.state.ids import id_of
 from orbit_net._base.sorted_keys import SortedKeys
 from orbit_net._base.strict_json import read_json, write_json
 from orbit_net._base.validation import instance, invalid_argument, whole
 from orbit_net._transports.common.model.key import key_of
-from orbit_net.errors import ConfigurationError
+from orbit_net.errors import ConfigurationError, DecodeError
 from orbit_net.model import AddressableReference, StringKey
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from orbit_net._actors.classes.records.fields import Field
+    from orbit_net._actors.classes.records.fields import Field, Zones
 
 Entry: TypeAlias = tuple[Any, ...]
 
@@ -102,6 +102,8 @@ class Query:
             if not (isinstance(after, tuple | list) and len(after) == 2):
                 raise invalid_argument("after", after, f"the pair of the last {self.order_by} and key", secret=True)
             value, key = after
+            if value is None and key is None:
+                raise ConfigurationError("after has no key: for the first page, pass after=None, and else NoKey()")
             self._bound("after_value", value)
             last = self._id_of(key)
         elif isinstance(after, tuple | list):
@@ -144,7 +146,10 @@ class Query:
         if self.order_by is None:
             raise ConfigurationError(f"{argument} needs order_by")
         field = self._field(self.order_by)
-        self._sent[argument] = field.encode(value)
+        try:
+            self._sent[argument] = field.encode(value)
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{argument.removesuffix('_value')} has an {error}") from None
         self._bounds[argument] = field.rank(value)
 
     # --- its result ------------------------------------------------------------------------------
@@ -193,6 +198,16 @@ class Query:
                 f"cannot reverse the integer keys of {self.name}, which sort as text, with 10 before 9: "
                 "pass order_by, or use strings with leading zeros as keys"
             )
+
+    def check_zones(self, zones: Zones | None) -> None:
+        """Raise :class:`DecodeError` if a range of times would select all or nothing, whatever its dates."""
+        if zones is None:
+            return
+        for argument in ("start", "stop"):
+            rank = self._bounds.get(argument)
+            if rank is not None and zones.has_only_others(rank):
+                given, stored = ("no", "one") if is_naive(rank) else ("a", "none")
+                raise DecodeError(f"{argument} has {given} time zone, but each stored {self.order_by} has {stored}")
 
     def new_filter(self, *, counts: bool) -> Filter:
         """Return a filter for one run. One that only ``counts`` keeps no records."""
@@ -256,8 +271,10 @@ class Filter:
         self._query = query
         self._counts = counts
         self._reader: FieldReader | None = None
+        self._zones: Zones | None = None
         if query.fields and not isinstance(query.actor_type, str):
             self._reader = FieldReader(query.actor_type, query.fields)
+            self._zones = self._reader.new_zones()
         self._low, self._high = query.span(query.fields)
         self._kept: SortedKeys[Entry] = SortedKeys(())
         """The entries of the result so far, each with its record. One sort at the end would block the event loop."""
@@ -266,22 +283,26 @@ class Filter:
     def add(self, actor: str, text: str) -> None:
         """Take an actor's ID and record. Raises :class:`DecodeError`, also if the query would not select it."""
         entry = (actor, text) if self._reader is None else (*self._reader.ranks(actor, text), actor, text)
+        if self._zones is not None:
+            self._zones.add(entry[-3])
         if not self._low <= entry < self._high:
             return
         self._matches += 1
         if self._counts:
             return
         self._kept.add(entry)
-        if self._matches > self.count:
+        if self._matches > self._query.limited(self._matches):
             [last] = self._kept.between(self._low, self._high, 1, reverse=not self._query.reverse)
             self._kept.remove(last)
 
     @property
     def count(self) -> int:
-        """The size of the result."""
+        """The size of the result. Raises :class:`DecodeError`."""
+        self._query.check_zones(self._zones)
         return self._query.limited(self._matches)
 
     def result(self) -> tuple[list[str], list[str]]:
-        """Return the IDs of the result in its order, and their records."""
+        """Return the IDs of the result in its order, and their records. Raises :class:`DecodeError`."""
+        self._query.check_zones(self._zones)
         entries = self._kept.between((), None, reverse=self._query.reverse)
         return [entry[-2] for entry in entries], [entry[-1] for entry in entries]

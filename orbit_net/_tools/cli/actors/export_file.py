@@ -6,7 +6,7 @@ An export starts with the header ``{"orbit_net_export": 1}``, whose number is th
 An actor's line has the fields of ``state show --json``:
 
 - ``state`` is required. A field of the state that it omits gets its default.
-- ``id`` names the actor, or else ``type`` and ``key`` do. A key is a string, an integer or null.
+- ``id`` names the actor, or else ``type`` and ``key`` do. They must agree. A key is a string, an integer or null.
 - ``schema`` is the version of the state, by default that of the class.
 - ``reminders`` replace those of the actor. Without this field, the actor keeps its own.
 - ``version`` is ignored.
@@ -19,6 +19,7 @@ import json
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TextIO
 
 from orbit_net._actors.state.ids import id_for, type_in
+from orbit_net._actors.state.listing import plain_key
 from orbit_net._actors.state.loads import MAX_ROW, Row, is_too_large
 from orbit_net._base.log.escape import quoted
 from orbit_net._base.strict_json import read_edited_json
@@ -138,13 +139,19 @@ def _check_count(given: object, count: int, *, has_header: bool) -> None:
 def _line(number: int, text: str, fields: dict[str, Any]) -> Line:
     if not fields.keys() <= _KNOWN:
         unknown = quoted(min(fields.keys() - _KNOWN), 200)
-        raise ValueError(f'it has the unknown field {unknown}; the fields of the state belong in "state"')
+        raise ValueError(f'it has the unknown field {unknown}; beside "type" and "key", all belongs in "state"')
     actor = _actor_in(fields)
     if fields.get("problems"):
         raise ValueError(f'the record of {actor:.200} was damaged: correct the line, and remove its "problems"')
     if "state" not in fields:
         raise ValueError('it lacks the field "state"')
     return Line(number, Row(actor, text), fields["state"] is not None, bool(fields.get("reminders")))
+
+
+def _has_key(actor: str, key: object) -> bool:
+    """Return whether an ID has a key. Only the ID tells an integer of 32 bits from one of 64."""
+    own = plain_key(actor)
+    return key == getattr(own, "key", own)
 
 
 def _actor_in(fields: dict[str, Any]) -> str:
@@ -155,6 +162,8 @@ def _actor_in(fields: dict[str, Any]) -> str:
             raise ValueError('its "id" is not the ID of an actor, such as "Order/o-17"; "type" and "key" are enough')
         if fields.get("type", actor_type) != actor_type:
             raise ValueError('its "id" is of another "type"; to change the type, remove "id"')
+        if "key" in fields and not _has_key(actor, fields["key"]):
+            raise ValueError('its "id" has another "key"; to change the key, remove "id"')
         return str(actor)
     if not isinstance(fields.get("type"), str):
         raise ValueError('it needs the name of a class in the field "type"')

@@ -209,7 +209,9 @@ class _Import:
     def _count(self, loaded: Loaded, rows: list[Row]) -> None:
         self.totals.written += loaded.written
         self.totals.differing += len(loaded.differing)
-        print_lines(f"orbit-net: {actor} exists, and differs from its line" for actor in loaded.differing)
+        print_lines(
+            f"orbit-net: {actor} exists, perhaps from an earlier line, and differs" for actor in loaded.differing
+        )
         if (bad := loaded.bad) is not None:
             raise CommandError(
                 f"the import has stopped after {self.totals.written} actors: the node has accepted "

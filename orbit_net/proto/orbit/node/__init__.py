@@ -842,6 +842,7 @@ class ReadStatesRequest(_pb.Message, name="orbit.node.ReadStatesRequest", pool=d
     query: "str" = _pb.declare(4, "string")
     """Empty, or a JSON object that narrows and orders a scan. A node of 0.14 ignores it, and so does one whose class
     differs from the caller's: see `is_filtered`. A query that waits gets an empty page every few seconds.
+    For a watch it is only checked, and the caller selects the rows.
     """
 
     count: "bool" = _pb.declare(5, "bool")

@@ -384,8 +384,8 @@ class StateServiceStub(Stub):
         )
 
     def load_states(self, request: LoadStatesRequest, **options: Unpack[CallOptions]) -> UnaryCall[LoadStatesResponse]:
-        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
-        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. A node of
+        0.14 responds with UNIMPLEMENTED.
         """
         return self._unary_unary(
             "/orbit.node.StateService/LoadStates",
@@ -430,8 +430,8 @@ class StateServiceBase(Service):
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/ReadStates is not implemented")
 
     async def load_states(self, request: LoadStatesRequest) -> LoadStatesResponse:
-        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
-        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. A node of
+        0.14 responds with UNIMPLEMENTED.
         """
         raise GRPCError(Status.UNIMPLEMENTED, "Method /orbit.node.StateService/LoadStates is not implemented")
 

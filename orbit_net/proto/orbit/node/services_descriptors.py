@@ -437,7 +437,7 @@ COMMENTS: dict[str, str] = {
     'orbit.node.ReadStatesRequest.type': 'The actor type, or that of a replicated participant.',
     'orbit.node.ReadStatesRequest.prefix': 'Unless it is empty, only string keys that start with it.',
     'orbit.node.ReadStatesRequest.watch': 'Whether to go on with the changes. An idle watch gets an empty page every few seconds.',
-    'orbit.node.ReadStatesRequest.query': "Empty, or a JSON object that narrows and orders a scan. A node of 0.14 ignores it, and so does one whose class\ndiffers from the caller's: see `is_filtered`. A query that waits gets an empty page every few seconds.",
+    'orbit.node.ReadStatesRequest.query': "Empty, or a JSON object that narrows and orders a scan. A node of 0.14 ignores it, and so does one whose class\ndiffers from the caller's: see `is_filtered`. A query that waits gets an empty page every few seconds.\nFor a watch it is only checked, and the caller selects the rows.",
     'orbit.node.ReadStatesRequest.count': 'Whether to send only the number of states. It is ignored whenever `query` would be.',
     'orbit.node.ReadStatesResponse': 'A page of states.',
     'orbit.node.ReadStatesResponse.rows': 'The states.',
@@ -471,5 +471,5 @@ COMMENTS: dict[str, str] = {
     'orbit.node.StateService.MigrateState': 'Saves a page of actors in the current schema. The last page retires the earlier schemas, unless an actor has failed.\nFAILED_PRECONDITION if a node may still write another schema, and ABORTED if one has started since the first page.',
     'orbit.node.StateService.AcceptSchema': 'Records that a refused change of a class is intended. NOT_FOUND if the type has no recorded schema.',
     'orbit.node.StateService.ReadStates': 'Sends the states of a type at one instant, or follows them. Only the member of a Raft group serves a watch.',
-    'orbit.node.StateService.LoadStates': "Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's\nsecret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.",
+    'orbit.node.StateService.LoadStates': 'Validates a batch of actors, and stores those before the first invalid one. It can be repeated. A node of\n0.14 responds with UNIMPLEMENTED.',
 }

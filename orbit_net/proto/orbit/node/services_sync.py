@@ -228,8 +228,8 @@ class StateServiceStub(Stub):
         )
 
     def load_states(self, request: LoadStatesRequest, **options: Unpack[CallOptions]) -> LoadStatesResponse:
-        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. The cluster's
-        secret is enough for it. A node of 0.14 responds with UNIMPLEMENTED.
+        """Validates a batch of actors, and stores those before the first invalid one. It can be repeated. A node of
+        0.14 responds with UNIMPLEMENTED.
         """
         return self._unary_unary(
             "/orbit.node.StateService/LoadStates",
