@@ -36,7 +36,7 @@ BUGS = {
         GroupStates, "_selection", "await self.store.load(SCHEMAS + alone) is None", "False"
     ),
     "a query does not wait for its index": Bug(GroupStates, "scan", "await index.catch_up()", "pass"),
-    "an index outlives a snapshot": Bug(Index, "_note", "self._clear()", "pass"),
+    "an index outlives a snapshot": Bug(Index, "_note", "self._clear()", "pass", seed=0),
     "a reminder's changes overwrite others": Bug(Firing, "_swap", "{stored.row: version_of(stored.text)}", "{}"),
     "a reminder is left out of the index": Bug(
         Documents, "writes", "if after.reminders and", "if not before.reminders and"

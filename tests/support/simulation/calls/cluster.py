@@ -97,9 +97,10 @@ class Faults(GroupFaults):
         for leader in self._leaders()[:1]:
             self.isolate(behind.host, 3.0)
             self.world.after(2.9, self.strike, partial(self.reset, behind.host))  # or the entries would still arrive
+            early, *others = KEYS  # no entry after the snapshot tells the follower that the first has changed
             for number in range(_OUTRUN):
-                delay = 2.5 * number / _OUTRUN
-                self.world.after(delay, clients.start_simple, self._random.choice(KEYS), "append", leader)
+                key = self._random.choice(others) if number else early
+                self.world.after(2.5 * number / _OUTRUN, clients.start_simple, key, "append", leader)
             for delay in (3.0, 3.5, 4.5):
                 self.world.after(delay, clients.start_query, behind)
             self.quiet_until = self.world.now + 4.5
