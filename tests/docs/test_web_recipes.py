@@ -39,7 +39,7 @@ async def test_the_cookie_jar_returns_cookies_until_they_are_deleted(protocol):
     async with Server([files(hook)], web=True) as server:
         [target] = await server.listen("127.0.0.1:0")
         async with Channel(f"http://{target}", protocol=protocol) as channel:
-            recipe("web-client.md", "keep_cookies")(channel)
+            recipe("web.md", "keep_cookies")(channel)
             for step in ("in", "read", "out", "read"):
                 with suppress(RpcError):
                     seen.append((await api.services.FilesStub(channel).get(api.Note(), metadata={"step": step})).labels)
