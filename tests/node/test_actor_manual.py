@@ -39,7 +39,7 @@ def test_order_of_the_first_program_is_paid_once(tmp_path):
             start(stack, "node.py", name, cwd=tmp_path)
         for _ in range(2):
             printed = subprocess.check_output([sys.executable, "pay.py"], cwd=tmp_path, text=True, timeout=HANG)
-            assert printed == "ann 70\nbob 130\n"
+            assert printed == "bob 130\nann 70\n"
 
 
 class Mailbox(socketserver.StreamRequestHandler):
@@ -139,6 +139,8 @@ def test_shop_charges_once_mails_expires_reports_and_feeds_while_a_node_is_kille
                 shop.kill("a")
                 make_progress()
             shop.audit({"expired": 2})
+            assert shop.request("GET", "/tickets?customer=ann")[1].keys() == set(shop.paid)
+            assert shop.request("GET", "/tickets?customer=bob") == (200, {})
             assert shop.request("POST", f"{unpaid}/payment") == (409, {"detail": "the order is expired"})
             assert f'data: {{"tonight": {1_000_000 - len(shop.paid)}}}\n'.encode() in feed
 
