@@ -251,4 +251,6 @@ async def test_user_may_only_pay_from_their_own_wallet_on_each_node(recipes, tmp
                 with pytest.raises(RpcError) as caught:
                     await cluster.get(page.Wallet, "bob")
                 assert caught.value.status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED)
-        assert await balances(nodes[0], page) == {"ann": 70, "bob": 130}
+        for node in nodes:
+            await node.actor(page.Wallet, "bob").deposit(Decimal(1))
+        assert await balances(nodes[0], page) == {"ann": 70, "bob": 133}
