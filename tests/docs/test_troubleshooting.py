@@ -2,6 +2,7 @@
 
 import re
 import zlib
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -10,6 +11,7 @@ import pytest
 from anyio.abc import SocketAttribute
 
 from orbit_net import errors
+from orbit_net.actors import Actor
 from orbit_net.client import BreakerPolicy, Channel, ConnectionPool, TlsConfig, TransportConfig
 from orbit_net.directory import StaticNodeResolver
 from orbit_net.health import OrbitHealthService
@@ -18,6 +20,7 @@ from orbit_net.proto.orbit.shared import HealthCheckRequest
 from orbit_net.proto.orbit.shared.services import HealthServiceStub
 from orbit_net.raft import DurableStorage, GrpcRaftTransport, HeartBeat, RaftConsensus
 from orbit_net.server import Server
+from orbit_net.testing import ActorGroup
 from support.certificates import Site
 from support.etcd_server import free_ports
 from support.timeouts import HANG
@@ -173,6 +176,24 @@ async def damaged_format_1():
     load_with("state", b"\xa7RfT")
 
 
+@dataclass
+class Naps:
+    count: int = 0
+
+
+class Sleeper(Actor[Naps]):
+    async def nap(self) -> None:
+        await anyio.sleep(1)
+
+
+async def waiting_method():
+    group = await ActorGroup([Sleeper]).open()
+    try:
+        await group.actor(Sleeper, "ann").nap()
+    finally:
+        await group.aclose()
+
+
 TROUBLES = {
     "used before it is open": unopened,
     "invalid target": malformed,
@@ -190,6 +211,7 @@ TROUBLES = {
     "wrong message type": dict_for_message,
     "unknown node": unlisted_node,
     "no node hosts the actor type": unlisted_actor,
+    "a method has waited, and changed nothing": waiting_method,
     "timed out waiting for the Raft cluster": without_a_majority,
     "not the leader": leaderless,
     "unrecognised files in the data folder": unknown_files,
