@@ -230,7 +230,7 @@ def _turn(actor: Actor[Any]) -> Turn:
     if not isinstance(turn, Turn) or turn.over or own not in (None, turn.owner):
         raise ConfigurationError(
             f"the state, reminders and timers of {type(actor).__name__} are available only during its own turns; "
-            "call it through a proxy, and use a timer for background work"
+            "call it through a proxy, and use a reminder for background work"
         )
     return turn
 
