@@ -823,7 +823,11 @@ class RaftNode:
         command: RaftCommand,
         timeout: Timeout,
     ) -> int:
+        is_overtaken: bool
+
         def target(now: Membership) -> Membership:
+            nonlocal is_overtaken
+            is_overtaken = not is_unblocked()  # by a change that has waited for the same one
             if not self._checks_members:  # an OrbitNode, which finds the founders in [peers]
                 return change(now)
             return with_hints(change(now), now, self.transport)
@@ -839,13 +843,12 @@ class RaftNode:
         while True:
             self.running()
             await self._conditions.until(is_unblocked, limit, spent=anyio.current_time() - began)
-            previous = driver.core.log.membership_index
+            is_overtaken = False
             left = began + limit - anyio.current_time()
             try:
                 index, _ = await self._settle(driver, left, driver.change_membership(target, encode_command(command)))
             except ProposalDropped:
-                is_overtaken = driver.is_leader and driver.core.log.membership_index != previous
-                if not is_overtaken:  # by a change that has waited for the same one
+                if not is_overtaken:
                     raise
             else:
                 return index
