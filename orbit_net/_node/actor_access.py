@@ -134,6 +134,7 @@ class ActorAccess(Openable):
         """
         return self._open_states().watch_iterator(actor_type, prefix, key, initial=initial)
 
+    @checkpoint_failures
     async def load(
         self,
         actor_class: type[Stateful[State]],

@@ -14,6 +14,7 @@ from orbit_net._actors.client.reads import StateReads
 from orbit_net._actors.state.listing import KeyIterator, list_ids
 from orbit_net._actors.state.store import check_store
 from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import opening
 from orbit_net._base.aio.tasks import TaskOwner
 from orbit_net._base.public import set_module
@@ -265,6 +266,7 @@ class ActorNode(Caller, StateReads):
             return self._class_named(actor_type) is not None  # a plain class stores nothing
         return any(actor_type in node.capabilities.addressable_types for node in self._lookup.nodes())
 
+    @checkpoint_failures
     async def load(
         self,
         actor_class: type[Stateful[State]],

@@ -262,7 +262,8 @@ async def actors(way):
             await node.aclose()
         ref = node.ref("Account", "ann", timeout=timeout_for(way))
         invoke = partial(node.invoke, Invocation(ANN, "get", "[]"), timeout=timeout_for(way))
-        yield {"ActorNode.invoke": invoke} | methods("ActorRef", ref, invoke=["get"], carry=["get", []])
+        states = methods("ActorNode", node, get=["Account", "ann"], count=["Account"], load=["Account", []])
+        yield {"ActorNode.invoke": invoke} | states | methods("ActorRef", ref, invoke=["get"], carry=["get", []])
 
 
 @asynccontextmanager

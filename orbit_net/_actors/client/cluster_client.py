@@ -28,6 +28,7 @@ from orbit_net._actors.client.remote_states import MAX_CONNECTIONS, RemoteStates
 from orbit_net._actors.client.states import StateIterator
 from orbit_net._actors.state.listing import KeyIterator
 from orbit_net._base.aio.closing import run_close
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable, close_in_turn, opening
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.lru import BoundedDict
@@ -405,6 +406,7 @@ class ClusterClient(StateReads, Openable):
         states = self._node.states
         return StateIterator(states.watch, watch_query(actor_type, prefix, key), states.resumes, initial=initial)
 
+    @checkpoint_failures
     async def load(
         self,
         actor_class: type[Stateful[State]],

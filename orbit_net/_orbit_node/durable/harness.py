@@ -11,6 +11,7 @@ import anyio
 
 from orbit_net._actors.actor_type import name_of
 from orbit_net._actors.client.reads import StateReads
+from orbit_net._base.aio.failing_loops import checkpoint_failures
 from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.public import set_module
 from orbit_net._orbit_node.actor_node import ActorNode
@@ -110,6 +111,7 @@ class ActorCluster(StateReads, Openable):
         self._node = await self._new_node(classes or self._classes).open()
         self._classes = classes or self._classes
 
+    @checkpoint_failures
     async def load(
         self,
         actor_class: type[Stateful[State]],

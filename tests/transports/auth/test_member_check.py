@@ -121,7 +121,7 @@ async def test_removed_node_loses_member_privileges_on_its_open_actor_stream():
         received = Received(None, 1, 0)
         received.source = B
         invocation = Invocation(AddressableReference("Ledger", NoKey()), "add", "[1]", reason)
-        return peer.admit(received, invocation, ""), received.client
+        return peer.admit(received, invocation, "", Call.message_size), received.client
 
     members = {B}
     async with virtual_time():

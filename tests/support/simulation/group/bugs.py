@@ -57,7 +57,7 @@ BUGS = {
         SharedCall, "succeed", "outcomes_in(result), strict=True", "outcomes_in(result)[::-1], strict=True"
     ),
     # --- keys
-    "a snapshot lacks the receipts": Bug(reader, "section_of", "state.receipts.by_name.copy().items()", "()"),
+    "a snapshot lacks the receipts": Bug(reader, "section_of", "state.receipts.by_name.copy()", "{}"),
     "the overlay has no receipts": Bug(
         Evaluator, "_answer_for_key", "stored or self._receipts.get(key.name)", "stored"
     ),
