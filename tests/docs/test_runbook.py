@@ -32,9 +32,10 @@ SECTIONS = {
     for page in ("transports/running-transactions.md", "operations/orbit-node.md")
     for section in (PAGES / page).read_text("utf-8").split("\n## ")[1:]
 }
+BACK_UP = RUNBOOK.partition("\n## Back up\n")[2].partition("\n## ")[0]
 SECTIONS["Back up"] = [  # the page refers to the commands of runbook.md
     command.replace(" --as-node a", "").replace("group.backup", "cluster.backup")
-    for command in re.findall(r"^orbit-net ((?:backup|snapshot status) .+)$", RUNBOOK, re.MULTILINE)
+    for command in re.findall(r"^orbit-net ((?:backup|snapshot status) .+)$", BACK_UP, re.MULTILINE)
 ]
 READ_ONLY = {"Check the cluster", "Where state is stored", "Before deleting a data folder", "Back up"}
 RESTARTS_ALWAYS = bool(os.environ.get("TEST_ORBIT_NET_RESTARTS"))
