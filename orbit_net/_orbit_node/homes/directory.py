@@ -113,6 +113,8 @@ class HomeDirectory:
         # Derived from the core by _refresh, for the checks that run for each vote.
         self._view = self.core.view
         self._owned = self.core.owned
+        self._is_moving = self.core.record.target is not None
+        """Changes in one step with ``_owned``. The record ends a move earlier, while its shards still seem owned."""
         self._failure: str | None = None
         self._disagreement: str | None = None
         self._pending: str | None = f"{node.key} is starting"
@@ -237,6 +239,7 @@ class HomeDirectory:
             self._routes.clear()
             self._local.clear()
         self._view, self._owned, self._failure, self._pending = view, core.owned, failure, pending
+        self._is_moving = core.record.target is not None
         self._disagreement = core.disagreement()
         self.verified = failure is None and pending is None
         if changed:
@@ -427,8 +430,8 @@ class HomeDirectory:
         """Raise :class:`TransactionRefused` unless the actor may vote here."""
         # Coordinators of Orbit-RS, which have no log ID, place actors by a directory of their own.
         self._check_home(actor, hashed=bool(transaction_id.log_id))
-        if self.core.record.target is not None:
-            raise _retryable(self.moving)
+        if self._is_moving or self.core.record.target is not None:
+            raise _retryable(self.moving or f"{self.node_id.key} has just moved its transactional state")
         self.pause.check_vote()
 
     def _check_home(self, actor: AddressableReference, *, hashed: bool) -> None:

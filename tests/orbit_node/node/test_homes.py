@@ -397,6 +397,30 @@ async def test_interrupted_2pc_shard_move_finishes_after_a_restart(tmp_path, mon
 
 
 @slow
+async def test_old_home_takes_no_vote_while_it_records_the_end_of_its_move(tmp_path, monkeypatch):
+    """The new home has its copy by then, so that transaction would be acknowledged and lost."""
+
+    async def voting(self, known):
+        if self.node_id.key == "b" and not self.core.owned:
+            try:
+                self.check_vote(moved, identity)
+                votes.append("yes")
+            except TransactionRefused:
+                votes.append("no")
+        await original(self, known)
+
+    votes, original = [], HomeDirectory._set_starts
+    async with running(tmp_path) as nodes:
+        await nodes.ready("ab")
+        await nodes.fill("a")
+        moved = nodes.stored_on("b")[0]
+        identity = TransactionId.new(NodeId("a"))
+        monkeypatch.setattr(HomeDirectory, "_set_starts", voting)
+        assert await nodes.cli("members remove @ b", "a") == 0
+    assert set(votes) == {"no"}
+
+
+@slow
 async def test_2pc_state_cannot_be_handed_over_to_a_removed_node(tmp_path, capsys):
     async with running(tmp_path) as nodes:
         await nodes.ready("ab")
