@@ -416,9 +416,9 @@ class ClusterClient(StateReads, Openable):
     ) -> int:
         """Store an actor for each ``(key, state)``; see :meth:`orbit_net.node.EmbeddedNode.load`.
 
-        It needs the rights of :meth:`scan`, which ``may_read`` does not grant here. If its node is lost, it continues
-        on another, and does not count the actors that the lost one has written last. It raises :class:`RpcError` if no
-        node is available within the client's timeout.
+        On a secured node it needs an operator, or the cluster's secret if the node has neither ``authorize`` nor
+        ``identify``. If its node is lost, it continues on another, and does not count the actors that the lost one has
+        written last. It raises :class:`RpcError` if no node is available within the client's timeout.
         """
         return await self._node.new_load(actor_class, replace=replace).run(rows)
 
