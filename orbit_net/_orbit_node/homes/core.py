@@ -61,9 +61,19 @@ class HomesCore:
         log_id: The ID of its vote log.
         record: What it has stored.
         joins: Whether it is configured to join an existing cluster.
+        starts: The starts of its vote log, if that is on disk.
     """
 
-    def __init__(self, node: NodeId, peers: Set[NodeId], log_id: int, record: Record, *, joins: bool = False) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        peers: Set[NodeId],
+        log_id: int,
+        record: Record,
+        *,
+        joins: bool = False,
+        starts: Starts | None = None,
+    ) -> None:
         self.node = node
         self.peers = peers
         self.log_id = log_id
@@ -72,7 +82,7 @@ class HomesCore:
         """Whether the vote log is on disk and has states."""
         self.views: dict[NodeId, View | None] = {}
         """None for a node that keeps no record: Orbit-RS."""
-        self.starts = Starts(log_id, (), KnownStarts())
+        self.starts = starts or Starts(log_id, (), KnownStarts())
         self._joins = joins
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -91,7 +92,9 @@ class HomeDirectory:
         tls: Credentials | None = None,
     ) -> None:
         self.node_id = node
-        self.core = HomesCore(node, {node, *peers}, MEMORY, Record(), joins=joins)
+        self._new_core = partial(HomesCore, node, {node, *peers}, joins=joins)
+        self.core = self._new_core(MEMORY, Record())
+        """Replaced by :meth:`open` with what the folder has."""
         self.failure: StorageError | None = None
         """The error that has ended the record's log."""
         self.verified = False
@@ -144,17 +147,16 @@ class HomeDirectory:
         has_log = self._store is not None and await run_to_completion(self._store.has_vote_log)
         if has_log:
             await transactions.open()
-        if self._store is not None:
-            self.core.record = await run_watched(self._store, self._store.load)
-        if self.core.record.restoring:
+        record = Record() if self._store is None else await run_watched(self._store, self._store.load)
+        if record.restoring:
             raise StorageError(
                 "node.data holds an unfinished restore: empty the folder and run 'orbit-net snapshot restore' again"
             )
         if not has_log:
             await transactions.open()
-        self.core.log_id = self.custody.log_id or MEMORY
-        if self._store is not None:
-            self.core.starts = await run_watched(self._store, self._store.begin_start, self.core.log_id)
+        log_id = self.custody.log_id or MEMORY
+        starts = None if self._store is None else await run_watched(self._store, self._store.begin_start, log_id)
+        self.core = self._new_core(log_id, record, starts=starts)
         self._checked = len(self.addresses) == 1
         self._refresh()
         if self.transactional:

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from orbit_net._rpc.client.balancer.subchannel_pool import SubchannelPool
     from orbit_net._rpc.client.call_counters import CallStats, Watcher
     from orbit_net._rpc.client.config.retry_policy import RetryPolicy
+    from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
     from orbit_net._rpc.client.resolver.resolution import Resolver
     from orbit_net._rpc.client.resolver.schedule import ResolveSettings
     from orbit_net._rpc.client.retry.budget import HedgingStats
@@ -243,6 +244,10 @@ class Channel(compat.CallMaker, Openable):
             reply = await GreeterStub(channel).say(Hello(name="Ada"), timeout=1.0)
     """
 
+    # A FactoryChannel has its own values of these two.
+    _hosts: KnownHosts | None = None
+    _size_setting: str | None = None
+
     def __init__(
         self,
         target: str,
@@ -299,7 +304,9 @@ class Channel(compat.CallMaker, Openable):
         self._methods = self._method_table(server_name or resolver.authority, content_type)
         self._owner = TaskOwner("a channel")
         self._tasks: Tasks | None = None
-        self._connectors = Connectors(self.settings, self.tls, connector=connector, dial=dial, proxy=proxy, web=web)
+        self._connectors = Connectors(
+            self.settings, self.tls, connector=connector, dial=dial, proxy=proxy, web=web, hosts=self._hosts
+        )
         self.transport: Subchannel | Balancer = transport_for(
             self.target,
             resolver,
@@ -355,6 +362,7 @@ class Channel(compat.CallMaker, Openable):
             spawn=self.start_soon,
             secure=self.secure,
             target=self.target,
+            size_setting=self._size_setting,
         )
 
     # --- lifecycle -------------------------------------------------------------------------------

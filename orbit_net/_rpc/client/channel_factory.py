@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,6 +22,19 @@ if TYPE_CHECKING:
 
 SIZE_SETTING: Final = "TransportConfig.max_message_size"
 """The ``size_setting`` of channels whose settings come from a ``TransportConfig``. Their size errors name it."""
+
+
+class FactoryChannel(Channel):
+    """A channel that the library creates for itself.
+
+    ``hosts`` outlives it, so that the next channel knows the same addresses while DNS is down. ``size_setting`` is the
+    name that its size errors give for the limit.
+    """
+
+    def __init__(self, target: str, hosts: KnownHosts, *, size_setting: str | None = None, **options: Any) -> None:
+        self._hosts = hosts
+        self._size_setting = size_setting
+        super().__init__(target, **options)
 
 
 class ChannelFactory:
@@ -56,17 +68,15 @@ class ChannelFactory:
 
     def make(self, target: str) -> Channel:
         """Return a new channel. Raises :class:`ConfigurationError` if ``target`` is invalid or conflicts with TLS."""
-        channel = Channel(
+        return FactoryChannel(
             target,
+            self._hosts,
+            size_setting=self._size_setting,
             tls=self.credentials(target),
             interceptors=self.interceptors,
             connector=self.connector(target),
             **self._options,
         )
-        channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
-        if self._size_setting is not None:
-            channel.context = replace(channel.context, size_setting=self._size_setting)
-        return channel
 
     def authority(self, target: str) -> str:
         """Return the ``:authority`` of the calls to ``target``. Raises what :meth:`make` does."""

@@ -45,7 +45,7 @@ _log: Final = logging.getLogger("orbit_net.client")
 class Connectors:
     """Builds the connectors of one channel from its ``connector``, ``dial``, ``proxy`` and TLS arguments."""
 
-    __slots__ = ("_connector", "_dial", "_proxy", "_settings", "_shared", "_tls", "_web", "hosts")
+    __slots__ = ("_connector", "_dial", "_hosts", "_proxy", "_settings", "_shared", "_tls", "_web")
 
     def __init__(
         self,
@@ -56,6 +56,7 @@ class Connectors:
         dial: Callable[[Address], Awaitable[ByteStream]] | None,
         proxy: str | None,
         web: WebEndpoint | None = None,
+        hosts: KnownHosts | None = None,
     ) -> None:
         self._settings = settings
         self._tls = tls
@@ -63,7 +64,7 @@ class Connectors:
         self._dial = dial
         self._proxy = proxy
         self._web = web
-        self.hosts = KnownHosts()
+        self._hosts = KnownHosts() if hosts is None else hosts
         # A custom connector's destination is unknown, so its connections are never shared with other channels.
         opener = dial if connector is None else object()
         hook = _hashable(settings.authenticate)  # a connection has the identity that its hook has proved
@@ -93,15 +94,15 @@ class Connectors:
         return tunnel or partial(connect_with, self._lookup, address, probes)
 
     async def _lookup(self, address: TcpAddress) -> list[TcpAddress]:
-        ask = partial(lookup_keeping, address, partial(self.hosts.keep, address))
-        return await self.hosts.resolve(address, ask, self._settings.connect_timeout, is_kept=has_own_lookup(address))
+        ask = partial(lookup_keeping, address, partial(self._hosts.keep, address))
+        return await self._hosts.resolve(address, ask, self._settings.connect_timeout, is_kept=has_own_lookup(address))
 
     async def resolve_routes(self, resolver: Resolver, target: str) -> list[Route]:
         """Resolve ``target``, and return a route to each of its addresses."""
         if type(resolver) is DnsResolver:
             found, name = interleave(await self._lookup(resolver.address)), resolver.address.server_name
             return [(str(address), self.connector(address, name, target)) for address in found]
-        resolution = await self.hosts.resolve(target, resolver.resolve, self._settings.connect_timeout)
+        resolution = await self._hosts.resolve(target, resolver.resolve, self._settings.connect_timeout)
         return [
             (str(address), self.connector(address, endpoint.server_name, target))
             for endpoint in resolution.endpoints

@@ -17,6 +17,7 @@ from orbit_net._base.aio.lifecycle import Openable
 from orbit_net._base.aio.tasks import Signal, TaskOwner
 from orbit_net._base.log.rate_limit import LogRateLimiter
 from orbit_net._base.validation import Timeout, timeout_of
+from orbit_net._rpc.client.channel_factory import FactoryChannel
 from orbit_net._rpc.client.interceptors import contained
 from orbit_net._rpc.client.resolver.known_hosts import KnownHosts
 from orbit_net._rpc.http2.keepalive import PacedKeepalive
@@ -35,7 +36,6 @@ from orbit_net._transports.streams.pending_invocation import (
     oversize,
 )
 from orbit_net._transports.streams.settings import LinkSettings, secured
-from orbit_net.client import Channel, ChannelSettings
 from orbit_net.errors import (
     ConfigurationError,
     ConnectError,
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from orbit_net._transports.streams.caller_credentials import Credential
     from orbit_net._transports.streams.link_streams import Carry
     from orbit_net._transports.streams.reply_to import ReplyTo
-    from orbit_net.client import OutgoingCall, TlsConfig
+    from orbit_net.client import Channel, ChannelSettings, OutgoingCall, TlsConfig
     from orbit_net.interceptor import Interceptor
     from orbit_net.model import Content, Invocation, NodeId, Target
     from orbit_net.net import Credentials, Peer
@@ -269,8 +269,8 @@ class Link(Openable):
         self._rejection, self._first_credential = None, ()
         with anyio.CancelScope() as scope:
             try:
-                async with Channel(self.target, settings=self._channel_settings(), **self._options) as channel:
-                    channel._connectors.hosts = self._hosts  # noqa: SLF001 - not part of the public class
+                settings = self._channel_settings()
+                async with FactoryChannel(self.target, self._hosts, settings=settings, **self._options) as channel:
                     end = await self._run_streams(channel)
                     scope.cancel()  # a peer that does not read must not delay the next connection
             except BaseException as error:  # noqa: BLE001 - an interceptor may raise anything

@@ -43,6 +43,7 @@ class Binder:
         self._inferred: tuple[int, ...] = ()
         self._accepted: dict[tuple[str, tuple[int, ...]], bool] = {}
         """Whether the server accepts a statement with these types."""
+        # A cycle: the connection's cursors execute through the binder, which sends on that connection.
         driver.message_types[PARAMETER_DESCRIPTION] = self._on_description
         driver.execute_unnamed = self.execute
 

@@ -68,7 +68,9 @@ class Guard:
         self.condition = Condition.IN_STEP
         self._plain_cursor: Callable[..., Any] = driver.cursor
         self._plain_close: Callable[[], None] = driver.close
-        driver.cursor, driver.close = self.cursor, self._close
+        # A cycle: the program reaches the connection from a cursor, so its methods must lead back to the guard.
+        driver.cursor = self.cursor
+        driver.close = self._close
         if hasattr(driver, "transaction"):
             driver.transaction = partial(self.send, driver.transaction)
 
