@@ -672,7 +672,8 @@ TABLES: dict[str, tuple[str, str, Mapping[str, Cell]]] = {
 
         The callers of a *node* are tasks of the leader. Those of a *client* are in a fourth process, and so are the
         threads of the *blocking* client. Each command is a new process. A payment changes two wallets, and a row of a
-        state is a dataclass with five fields. The nodes and the async client run on the column's event loop.""",
+        state is a dataclass with five fields. So is each of the 10,000 orders, which have one index. The nodes and the
+        async client run on the column's event loop.""",
         {work: partial(_cost_and_rate, work) for work in group_rows.ROWS},
     ),
     "transactions": (
@@ -787,11 +788,48 @@ _HEADLINE = (
 """The README's rows: each repeats a pair of ratios from the page, given by section, row and column."""
 
 
-def readme(data: Mapping[str, Any], text: str) -> str:
-    """Return the README ``text`` with a new first table under its heading "Performance".
+_BESIDE_ETCD = {"Transfer between two actors": "actor transfer", "Read of an actor": "actor read"}
+_CALLERS = {
+    "64 callers on one client": "64 on a client",
+    "on four clients": "64 on four clients",
+    "1 caller": "1 on a client",
+}
+"""The README's second table. A row and a column together name a row of the section "stores"."""
 
-    The table has only the rows from one run: the one that measured the four transports.
-    """
+
+def readme(data: Mapping[str, Any], text: str) -> str:
+    """Return the README ``text`` with new tables under its heading "Performance"."""
+    later = data.get("later", {})
+    caption = f"Measured by `make bench` in one run of {_origin(later.get('transports', data))}."
+    if later.get("stores") != later.get("transports"):
+        caption += f" The second table is from a run of {_origin(later.get('stores', data))}."
+    before, after = re.split(r"(?<=## Performance\n\n)(?:(?:\|.*\n)+\n)+Measured by .*\n", text)
+    return before + "\n".join([_beside_grpcio(data), _beside_etcd(data), caption + "\n"]) + after
+
+
+def _origin(run: Mapping[str, Any]) -> str:
+    """Return the release and the machine of a run."""
+    release = run["versions"].partition(",")[0]
+    return f"{release}, on {run['machine']}"
+
+
+def _beside_etcd(data: Mapping[str, Any]) -> str:
+    """Return the table of the actors' calls from a client, in percent of etcd's CPU time."""
+    samples = data["sections"].get("stores", {})
+
+    def share(work: str) -> str:
+        ours, theirs = (samples[peer][work]["total_us"] for peer in ("orbit_net, asyncio", "etcd"))
+        return f"{median(map(truediv, ours, theirs)) * 100:.0f} %"
+
+    rows = []
+    if {"orbit_net, asyncio", "etcd"} <= samples.keys():
+        for title, call in _BESIDE_ETCD.items():
+            rows.append([title, *(share(f"{call}, {callers}") for callers in _CALLERS.values())])
+    return _table(["CPU time of all processes, where etcd's is 100 %", *_CALLERS], rows)
+
+
+def _beside_grpcio(data: Mapping[str, Any]) -> str:
+    """Return the table of the rows from one run: the one that measured the four transports."""
     later = data.get("later", {})
     rows = []
     for title, name, peer, column in _HEADLINE:
@@ -800,9 +838,4 @@ def readme(data: Mapping[str, Any], text: str) -> str:
         cell = _text(TABLES[name][2][column], data["sections"].get(name, {}), peer)
         if pair := re.match(r"([\d.]+)/([\d.]+)×", cell):
             rows.append([title, *(f"{float(ratio) * 100:.0f} %" for ratio in pair.groups())])
-    table = _table(["CPU time, where grpcio's is 100 %", "Client", "Server"], rows)
-    run = later.get("transports", data)
-    release = run["versions"].partition(",")[0]
-    caption = f"\nMeasured by `make bench` in one run of {release}, on {run['machine']}.\n"
-    before, after = re.split(r"(?<=## Performance\n\n)(?:\|.*\n)+\nMeasured by .*\n", text)
-    return before + table + caption + after
+    return _table(["CPU time, where grpcio's is 100 %", "Client", "Server"], rows)

@@ -52,3 +52,12 @@ def test_count_of_cores_follows_the_measured_cpu_time():
 
 def test_benchmark_section_without_samples_is_left_out():
     assert page.section("raft", {}) == ""
+
+
+def test_readme_compares_actors_with_etcd_within_each_repetition():
+    data, readme = json.loads((ROOT / DATA).read_text("utf-8")), (ROOT / "README.md").read_text("utf-8")
+    stores = data["sections"]["stores"]
+    stores["orbit_net, asyncio"]["actor read, 1 on a client"]["total_us"] = [100, 900, 300]
+    stores["etcd"]["actor read, 1 on a client"]["total_us"] = [50, 300, 400]
+    [row] = [line for line in page.readme(data, readme).splitlines() if line.startswith("|Read of an actor|")]
+    assert row.endswith("|200 %|")

@@ -9,7 +9,7 @@ from functools import partial
 from benchmarks.workloads import Figures, Workloads, repeat
 from orbit_net.node import EmbeddedNode
 
-from . import wallets
+from . import orders, wallets
 from .group_rows import ROWS
 from .nodes import Place
 
@@ -21,7 +21,8 @@ async def connect(argument: str) -> AsyncGenerator[Workloads, None]:
         return {"leader": node.raft.is_leader()}
 
     place = Place.parse(argument)
-    async with EmbeddedNode(place.name, place.addresses(), data=place.folder, actors=wallets.ACTORS) as node:
-        calls = wallets.calls_through(node)
+    classes = [*wallets.ACTORS, orders.Order]
+    async with EmbeddedNode(place.name, place.addresses(), data=place.folder, actors=classes) as node:
+        calls = wallets.calls_through(node) | orders.calls_through(node)
         rows = {work: row for work, row in ROWS.items() if row.interface == "node"}
         yield {"role": role} | {work: partial(repeat, calls[row.call], row.callers) for work, row in rows.items()}
