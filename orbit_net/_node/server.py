@@ -13,6 +13,7 @@ from orbit_net._rpc.server.server import handlers_by_path
 from orbit_net._transports.common.auth.client_gate import (
     ClientGate,
     check_authenticator,
+    is_anonymous,
     proven_member,
     warn_of_trusted_loopback,
 )
@@ -141,7 +142,7 @@ class NodeServer(Server):
         """Close the command line's services to clients. A program's rules for those are about its own services."""
         if self._is_of_operators(call.method) and not self._operator.is_operator(call.peer):
             raise GRPCError(
-                Status.UNAUTHENTICATED if _is_anonymous(call.peer) else Status.PERMISSION_DENIED,
+                Status.UNAUTHENTICATED if is_anonymous(call.peer) else Status.PERMISSION_DENIED,
                 "this node admits only its operators to this method. Present a member's certificate (--cert), or the "
                 "cluster secret with the name of a current member (--as-node). Or call it on its machine, with "
                 "ClusterSecurity(trust_loopback=True)",
@@ -172,7 +173,7 @@ class NodeServer(Server):
 
     async def _reject_anonymous(self, call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
         """Close the node's services to clients that have proved nothing."""
-        if _is_anonymous(call.peer) and self._needs_credentials(call):
+        if is_anonymous(call.peer) and self._needs_credentials(call):
             raise GRPCError(
                 Status.UNAUTHENTICATED,
                 "this node admits only authenticated callers. Present a certificate or the cluster secret (--cert or "
@@ -196,7 +197,3 @@ class NodeServer(Server):
         if not self._closed:
             await self._step_aside()
         await super().drain(grace)
-
-
-def _is_anonymous(peer: Peer) -> bool:
-    return peer.certificate is None and peer.identity is None

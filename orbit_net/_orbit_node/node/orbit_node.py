@@ -158,8 +158,9 @@ class OrbitNode(Openable):
         if not isinstance(parts.directory, PeerDirectory):
             self._reach = ReachMonitor(parts, parts.directory, self._readiness, self._refused_connections)
             parts.features.append(self._reach)
-        if (interceptors or authenticate is not None) and isinstance(interceptors, list | tuple):  # else Server raises
-            interceptors = [gate_of_node(parts, authenticate), *interceptors]
+        has_rules = interceptors or authenticate is not None or config.node.anonymous is False
+        if has_rules and isinstance(interceptors, list | tuple):  # else Server raises
+            interceptors = [gate_of_node(parts, authenticate, self._operators.is_operator), *interceptors]
         self._authenticate = authenticate
         self._unguarded_services = [] if interceptors else names
         self.server = channelz.add(self._new_server(services, interceptors, channelz))

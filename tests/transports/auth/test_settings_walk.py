@@ -51,6 +51,7 @@ NODE = {"name": "a", "listen": ANY_PORT, "data": ":memory:"}
 SECRET = "hush: only for this example"
 
 ALONE = {
+    "node.anonymous": ("false", REFUSES),
     "security.certificate": ("server.crt", REFUSES),
     "security.private_key": ("server.key", REFUSES),
     "security.password": (SECRET, WARNS),
@@ -142,7 +143,7 @@ def outcome(caplog):
 
 
 async def start_node(file=None, *, environment=None, hooks=None, authenticate=None, services=(), **given):
-    config = NodeConfig.load(file, environment=environment or {}, node=NODE, **given)
+    config = NodeConfig.load(file, environment=environment or {}, node=NODE | given.pop("node", {}), **given)
     if hooks:
         config = replace(config, security=ClusterSecurity(**hooks))
     async with OrbitNode(config, services, authenticate=authenticate):
@@ -239,7 +240,7 @@ def test_serve_never_ignores_a_variable(application, site, monkeypatch, caplog, 
         assert has_refused or "check the security settings" in caplog.text, key
         if application in ("services", "server"):
             assert has_refused == (key == "security.client_verification"), key
-        elif key in ("security.certificate", "security.client_verification", "security.secrets"):
+        elif key in ("security.certificate", "security.client_verification", "security.secrets", "node.anonymous"):
             assert has_refused, key
         elif key in ("security.password", "security.minimum_version"):
             assert not has_refused, key

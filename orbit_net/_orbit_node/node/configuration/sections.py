@@ -114,6 +114,12 @@ class NodeSettings(_Section):
     insecure: bool = key(
         Flag(), "listen beyond loopback without `[security]`, where any host can then act as a node", default=False
     )
+    anonymous: bool | None = key(
+        Flag(),
+        "admit clients that have neither the secret nor a certificate, unless the program passes `authenticate`; "
+        "default: true",
+        None,
+    )
 
     def __post_init__(self) -> None:
         _Section.__post_init__(self)

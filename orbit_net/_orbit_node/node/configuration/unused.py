@@ -12,6 +12,7 @@ These are errors:
 - ``ORBIT_NET_SECURITY_CLIENT_VERIFICATION=required``, if ``orbit-net serve`` runs a plain server without TLS.
 - A protection in ``[security]``, if the application of ``orbit-net serve`` builds its node without security or without
   the demanded TLS.
+- ``node.anonymous = false`` without ``[security]``, or if that application builds its node without it.
 - A ``ca`` without ``client_verification``, unless the node has another means to authenticate its peers.
 
 These get a warning:
@@ -59,12 +60,13 @@ _NEED_CERTIFICATE: Final = ("security.password", "security.minimum_version")
 _OF_ETCD: Final = ("user", "password", "ca", "certificate", "private_key")
 _OF_WEB: Final = ("allowed_hosts", "cors_origins", "cors_credentials", "internal_services", "trusted_proxies")
 SECURITY_KEYS: Final = (
+    "node.anonymous",
     *(name for name in KEYS if name.startswith("security.")),
     *(f"directory.{name}" for name in (*_OF_ETCD, "protected")),
     *(f"web.{name}" for name in _OF_WEB),
 )
 """The keys that decide who gets access."""
-_WAIVERS: Final = (("directory.protected", False), ("security.trust_loopback", True))
+_WAIVERS: Final = (("node.anonymous", True), ("directory.protected", False), ("security.trust_loopback", True))
 _PLACEHOLDER: Final = re.compile(r"\$\{\w+(:?[-?].*)?\}|\$\(.+\)|\$[A-Z_]+|\{\{.+\}\}|replace with .+")
 """A variable that a shell or template was meant to expand, or the manual's sample of a secret."""
 
@@ -90,6 +92,10 @@ def unsafe_keys(settings: Settings) -> Iterator[ConfigIssue]:
     if verification.ignores_variable and verification.value == "none":
         text = "security.client_verification is 'none', which overrides its environment variable: remove one of them"
         yield ConfigIssue("security.client_verification", text, verification.place)
+    anonymous = settings.keys["node.anonymous"]
+    if anonymous.value is False and not any(name.startswith("security.") for name in changed_keys(settings)):
+        text = "node.anonymous = false needs [security], by which clients authenticate: set security.secrets"
+        yield ConfigIssue("node.anonymous", text, anonymous.place)
 
 
 def unused_keys(settings: Settings) -> Iterator[str]:

@@ -5,28 +5,52 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
+from grpclib.exceptions import GRPCError
+
 from orbit_net._orbit_node.node.configuration.unused import unused_settings, warn
 from orbit_net._orbit_node.node.gates.proven_members import ProvenMembers
-from orbit_net._transports.common.auth.client_gate import ClientGate, warn_of_trusted_loopback
+from orbit_net._transports.common.auth.client_gate import ClientGate, is_anonymous, warn_of_trusted_loopback
 from orbit_net._transports.common.auth.cluster_security import authenticates_nodes, check_uses_ca, trusts_loopback
 from orbit_net._transports.common.auth.exposure import is_secured, require_loopback
 from orbit_net.errors import ConfigurationError
+from orbit_net.status import Status
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net._orbit_node.node.parts import NodeParts
     from orbit_net.interceptor import Interceptor
+    from orbit_net.net import Peer
     from orbit_net.server import ServerStream
+
+    Call = ServerStream[Any, Any]
 
 _log: Final = logging.getLogger("orbit_net.security")
 
 
-def gate_of_node(parts: NodeParts, authenticate: Interceptor[ServerStream[Any, Any]] | None) -> ClientGate:
+def gate_of_node(
+    parts: NodeParts, authenticate: Interceptor[Call] | None, is_operator: Callable[[Peer], bool]
+) -> ClientGate:
     """Return the gate of an ``OrbitNode``."""
+
+    async def reject_anonymous(call: Call, proceed: Callable[[Call], Awaitable[None]], /) -> None:
+        if is_anonymous(call.peer) and not is_operator(call.peer):
+            raise GRPCError(
+                Status.UNAUTHENTICATED,
+                "this node admits only authenticated callers. Present a certificate or the cluster secret (--cert or "
+                "--as-node), or let the node admit clients with authenticate= or node.anonymous",
+            )
+        await proceed(call)
+
+    rule = "authenticate="
+    if authenticate is None and parts.config.node.anonymous is False:
+        rule = "node.anonymous = false"
+        authenticate = reject_anonymous
     gate = ClientGate(parts.node_id, ProvenMembers(parts).find, authenticate)
     if authenticate is not None and parts.config.security is None:
         raise ConfigurationError(
-            "authenticate= needs [security], by which the node recognizes its peers: set security.secrets"
+            f"{rule} needs [security], by which the node recognizes its peers: set security.secrets"
         )
     return gate
 

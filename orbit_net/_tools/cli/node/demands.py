@@ -72,6 +72,8 @@ def check_node(settings: Settings, loaded: NodeConfig | None, used: NodeConfig) 
         text = f"{name} ({settings.keys[name].place}) has no effect: the application builds its OrbitNode without it"
         if name == "security.certificate" or _requires_certificates(name, settings):
             is_open = security is None or security.tls is None
+        elif name == "node.anonymous":
+            is_open = True
         else:
             is_open = security is None and name in ("security.secrets", "security.trusted", "security.trust_loopback")
         if is_open:

@@ -55,6 +55,11 @@ def check_authenticator(authenticate: Callable[..., object]) -> None:
         raise ConfigurationError("BearerToken is for clients: pass authenticate=BearerAuthentication(verify)")
 
 
+def is_anonymous(peer: Peer) -> bool:
+    """Return whether a peer has presented neither a certificate nor the cluster's secret."""
+    return peer.certificate is None and peer.identity is None
+
+
 def warn_of_trusted_loopback(security: ClusterSecurity) -> None:
     """Log a warning if local clients count as nodes, and so skip ``authenticate``."""
     if security.identify is None and includes_loopback(security.trusted):

@@ -95,6 +95,42 @@ async def three_nodes(folder, security_of, **options):
             yield nodes
 
 
+async def test_cluster_without_anonymous_clients_serves_only_those_with_the_secret(tmp_path):
+    peers = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    with anyio.fail_after(2 * HANG):
+        async with AsyncExitStack() as stack:
+            nodes = []
+            for name in peers:
+                own = {"name": name, "data": str(tmp_path / name), "anonymous": False}
+                config = NodeConfig.load(
+                    environment={}, node=own, peers=peers, directory={"kind": "raft", "lease": 30}, security=SECRET
+                )
+                nodes.append(OrbitNode(config, [Tickets()]))
+                nodes[-1].register(Show)
+                await stack.enter_async_context(nodes[-1])
+            for node in nodes:
+                await node.wait_ready()
+            async with Channel(peers["a"]) as channel:
+                await HealthStub(channel).check(Text())
+                for path in nodes[0].server._handlers:
+                    if not any(name in path for name in ("Health", "MembershipService", "RaftConsensus")):
+                        status = await status_of(lambda path=path: Stub(channel)._unary_unary(path, Text(), Text))
+                        assert status is Status.UNAUTHENTICATED, path
+            async with connect(peers["a"]) as cluster:
+                with pytest.raises(RpcError, match="UNAUTHENTICATED"):
+                    await cluster.actor(Show, 0).book("eve")
+            async with connect(peers["a"], security=config.security) as cluster:
+                await cluster.actor(Show, "season").book_all("ann")
+                assert [await cluster.actor(Show, key).book("bob") for key in range(8)] == [["ann", "bob"]] * 8
+                assert await cluster.count(Show) == 8
+
+
+def test_node_whose_program_removes_the_security_cannot_reject_anonymous_clients():
+    config = NodeConfig.load(environment={}, node={"name": "a", "anonymous": False}, security=SECRET)
+    with pytest.raises(ConfigurationError, match=r"node.anonymous = false needs \[security\]"):
+        OrbitNode(replace(config, security=None))
+
+
 @pytest.mark.release
 @pytest.mark.parametrize("identity", ["secret", "certificate"])
 async def test_cluster_that_follows_the_checklist_serves_only_clients_with_a_token(identity, tmp_path, caplog, capsys):
