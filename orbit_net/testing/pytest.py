@@ -137,6 +137,12 @@ def _actor_cluster_with_own_clock(_orbit_net_opener: Opener, request: pytest.Fix
 
 
 async def _open_cluster(opener: Opener, /, *classes: type, group: bool = False, **options: Any) -> Any:
+    for given in classes:
+        if not isinstance(given, type):
+            raise TypeError(
+                f"actor_cluster() takes actor classes, not a {type(given).__name__}: for a list or a dict, write "
+                "actor_cluster(*ACTORS), and pass a dict as factories= too"
+            )
     return await opener((testing.ActorGroup if group else testing.ActorCluster)(classes, **options))
 
 

@@ -243,6 +243,11 @@ def _name(name: object) -> str:
 
 def _method_name(actor: object, method: Any) -> str:
     name: str = getattr(method, "__name__", "")
+    if inspect.iscoroutine(method):
+        method.close()
+        raise ConfigurationError(
+            f"a timer or reminder needs a method, not its call: pass self.{name}, then its arguments"
+        )
     for attribute in (name, *(f"_{kind.__name__.lstrip('_')}{name}" for kind in type(actor).__mro__)):  # or mangled
         if name and getattr(actor, attribute, None) == method:
             return attribute
@@ -258,5 +263,5 @@ def _schedule(after: float | timedelta | None, every: float | timedelta | None) 
     if after is not None:
         return duration("after", after, zero=True), period
     if period is None:
-        raise ConfigurationError("a timer or reminder needs a time: pass 'after' or 'every'")
+        raise ConfigurationError("a timer or reminder needs a time: pass 'after', 'every' or, for a reminder, 'at'")
     return period, period

@@ -284,3 +284,25 @@ async def test_deployment_is_refused_without_an_upgrade_step_and_converts_with_o
         await cluster.restart(Renamed)
     await cluster.restart(Upgraded)
     assert await cluster.actor(Upgraded, "ann").read() == Cents(500)
+
+
+@pytest.mark.parametrize("group", [False, True])
+async def test_factory_without_a_parameter_is_refused_at_the_start(actor_cluster, group):
+    with pytest.raises(ConfigurationError, match="the factory of Wallet must be a function with one parameter"):
+        await actor_cluster(Wallet, factories={Wallet: lambda: None}, group=group)
+
+
+async def test_fixture_says_how_to_pass_a_list_of_classes(actor_cluster):
+    with pytest.raises(TypeError, match=r"not a list: .* actor_cluster\(\*ACTORS\)"):
+        await actor_cluster([Wallet, Probe])
+
+
+@pytest.mark.parametrize("group", [False, True])
+async def test_reminder_that_gets_a_call_in_place_of_its_method_says_so(actor_cluster, group, caplog):
+    class Hasty(Actor[Box]):
+        async def start(self) -> None:
+            self.set_reminder("later", self.start(), after=1)
+
+    with pytest.raises(InvocationFailed):
+        await (await actor_cluster(Hasty, group=group)).actor(Hasty).start()
+    assert "not its call: pass self.start, then its arguments" in caplog.text

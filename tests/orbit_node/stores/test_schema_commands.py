@@ -49,7 +49,7 @@ def anyio_backend():
 
 @pytest.fixture
 def cli(capsys, monkeypatch):
-    application = SimpleNamespace(OLD=OLD, WIDER=[WIDER], RENAMED=lambda: RENAMED, PLAIN=dict)
+    application = SimpleNamespace(OLD=OLD, WIDER=[WIDER], RENAMED=lambda: {RENAMED: None}, PLAIN=dict)
     monkeypatch.setitem(sys.modules, "shop", application)
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(schemas, "_INTERVAL", 0.05)

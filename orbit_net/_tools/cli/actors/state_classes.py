@@ -11,7 +11,7 @@ from orbit_net._actors.actor_type import is_typed, name_of
 from orbit_net._actors.classes.definition import ActorDefinition
 from orbit_net._actors.classes.schema.schemas import schema_of
 from orbit_net._tools.cli.failure import CommandError
-from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, yielded
+from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, members_of, yielded
 from orbit_net.errors import ConfigurationError
 from orbit_net.node import NodeConfig, OrbitNode
 
@@ -31,8 +31,7 @@ def definitions_of(application: str, config: Path | None) -> dict[str, ActorDefi
         if isinstance(found, OrbitNode):
             classes = found.actors._parts.durable().classes  # noqa: SLF001 - not public
         else:
-            given = found if isinstance(found, list | tuple) else [found]
-            classes = {name_of(one): one for one in given if isinstance(one, type) and is_typed(one)}
+            classes = {name_of(one): one for one in members_of(found) if isinstance(one, type) and is_typed(one)}
         definitions = {name: ActorDefinition.of(one) for name, one in classes.items()}
         schemas = [schema_of(one) for one in definitions.values() if one.stateful]
     except Exception as error:  # from the application's module too, and status 1 would mean that it is incompatible

@@ -1,6 +1,7 @@
 """Loads a user's application from ``MODULE:OBJECT``, and builds the node or server that runs it.
 
-``OBJECT`` is usually a service, an actor class or a list of these, or a function that returns them.
+``OBJECT`` is usually a service, an actor class or a list of these, or a function that returns them. It may also be a
+dict of actor classes and their factories, as an ``EmbeddedNode`` takes it.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import inspect
 import os
 import sys
+from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
@@ -69,8 +71,8 @@ def new_node(config: NodeConfig, application: Any = None) -> OrbitNode:
         return found
     services, actors = _classify(found)
     node = OrbitNode(config, services)
-    for actor in actors:
-        node.register(actor)
+    for actor, factory in actors.items():
+        node.register(actor, factory=factory)
     return node
 
 
@@ -127,8 +129,8 @@ def _server_of(found: Any, web: WebSettings | None) -> Server:
     services, actors = _classify(found)
     if actors:
         raise ConfigurationError(
-            f"{actors[0].__name__} is an actor class, and actors need a cluster node: pass a node configuration file, "
-            "or set ORBIT_NET_NODE_NAME"
+            f"{next(iter(actors)).__name__} is an actor class, and actors need a cluster node: pass a node "
+            "configuration file, or set ORBIT_NET_NODE_NAME"
         )
     check_server(may_have_tls=False)
     registry = HealthRegistry()
@@ -161,14 +163,21 @@ def call_factory(application: Any, config: NodeConfig | None) -> Any:
     return made
 
 
-def _classify(found: Any) -> tuple[list[Any], list[type]]:
-    """Split an application into service instances and actor classes."""
-    services, actors = [], []
-    for one in [] if found is None else found if isinstance(found, list | tuple) else [found]:
+def members_of(found: Any) -> list[Any]:
+    """Return the services and actor classes of an application."""
+    if found is None:
+        return []
+    return list(found) if isinstance(found, list | tuple | Mapping) else [found]
+
+
+def _classify(found: Any) -> tuple[list[Any], dict[type, Any]]:
+    """Split an application into service instances, and actor classes with their factories."""
+    services, actors = [], {}
+    for one in members_of(found):
         if hasattr(one, "__mapping__"):
             services.append(one() if isinstance(one, type) else one)
         elif isinstance(one, type):
-            actors.append(one)
+            actors[one] = found[one] if isinstance(found, Mapping) else None
         else:
             raise ConfigurationError(f"{one!r} is neither a service nor an actor class")
     return services, actors

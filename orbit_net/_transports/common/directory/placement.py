@@ -94,8 +94,8 @@ def why_no_host(reference: AddressableReference, nodes: Iterable[NodeInfo]) -> s
     hosts = [info for info in nodes if reference.addressable_type in info.capabilities.addressable_types]
     if not hosts:
         return (
-            f"{text}: check its spelling, and that a running node lists it in NodeCapabilities.addressable_types, "
-            "or that it is in the participants or hosts of an EmbeddedNode"
+            f"{text}: check its spelling, and that a running node has registered its class, lists it in "
+            "NodeCapabilities.addressable_types, or has it in participants or hosts"
         )
     if any(can_host(info, reference) for info in hosts):
         return f"{text}, except those that placement= excludes: check it and the nodes' tags"
