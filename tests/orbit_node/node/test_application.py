@@ -102,14 +102,14 @@ def test_node_is_built_from_services_actor_classes_or_a_factory(name, types, ser
 @pytest.mark.anyio
 async def test_node_takes_the_dict_of_classes_and_factories_of_an_embedded_node():
     class Greeter:
-        def __init__(self, *, greeting="hello"):
+        def __init__(self, reference, greeting="hello"):
             self.greeting = greeting
 
         async def greet(self):
             return self.greeting
 
     config = NodeConfig.load(environment={}, node={"name": "a", "listen": "127.0.0.1:0"})
-    async with new_node(config, {Greeter: lambda reference: Greeter(greeting=f"hi {reference.key}")}) as node:
+    async with new_node(config, {Greeter: lambda reference: Greeter(reference, f"hi {reference.key}")}) as node:
         assert await node.actors.ref("Greeter", "ann").invoke("greet") == "hi ann"
     async with new_node(config, {Greeter: None}) as node:
         assert await node.actors.ref("Greeter", "ann").invoke("greet") == "hello"
