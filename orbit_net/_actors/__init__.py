@@ -1,1 +1,1 @@
-"""Virtual and durable actors, their stores, and ``OrbitNode``, which assembles them with the transports."""
+"""Actor classes, their clients, and the engine that runs them in a Raft group. ``OrbitNode`` has its own package."""
