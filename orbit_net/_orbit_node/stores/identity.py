@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 IDENTITY: Final = "#store"
 ID_FORM: Final = re.compile("[0-9a-f]{16}")
 _FORMAT: Final = 1
+_MOVED_FORMAT: Final = 2
+"""That of an identity with ``moved_to``. A release that lacks the field must not use the store, or drop the mark."""
 _OPTIONAL: Final = ("copied", "moved_to")
 _MAX_REPLACED: Final = 32
 _ATTEMPTS: Final = 16
@@ -58,7 +60,8 @@ class Identity:
     def encode(self) -> bytes:
         """Return the stored form."""
         fields = {name: one for name, one in asdict(self).items() if one or name not in _OPTIONAL}
-        return write_json({"format": _FORMAT, **fields}).encode()
+        number = _MOVED_FORMAT if self.moved_to else _FORMAT
+        return write_json({"format": number, **fields}).encode()
 
     def replacing(self, others: Mapping[str, int | None]) -> Identity:
         """Return this identity with more replaced stores."""
@@ -70,7 +73,7 @@ def decode_identity(data: bytes, where: str) -> Identity:
     """Parse the stored form, which is in ``where``. Raises :class:`Unusable`."""
     try:
         stored = read_json(data.decode("utf-8-sig"))
-        if stored["format"] > _FORMAT:
+        if stored["format"] > _MOVED_FORMAT:
             raise Unusable(f"{where} has a newer format: use the version of orbit_net that wrote it")
         found = Identity(
             stored["id"],

@@ -1,5 +1,6 @@
 """The stored form of a store's identity, the rules that compare identities, and the timing of the store's health."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -43,11 +44,19 @@ def test_store_identity_format_1_is_read_and_written():
     assert identity.encode() == STORED
 
 
+def test_moved_store_has_format_2_which_earlier_releases_refuse():
+    stored = (Path(__file__).parents[2] / "releases" / "data" / "store-2.json").read_bytes()
+    identity = Identity("5f0c2a9e41d7b386", 7, moved_to="93ab0000000000ff")
+    assert decode_identity(stored, "f") == identity
+    assert identity.encode() == stored
+    assert replace(identity, moved_to="").encode().startswith(b'{"format":1,')
+
+
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
         *((data, "damaged") for data in (b"", b"[]", b"\xff", STORED[:-9], STORED.replace(b":7", b':"7"'))),
-        (STORED.replace(b'"format":1', b'"format":2'), "newer format"),
+        (STORED.replace(b'"format":1', b'"format":3'), "newer format"),
     ],
 )
 def test_corrupt_or_newer_store_identity_raises_storage_error(data, cause):
