@@ -63,11 +63,12 @@ class GroupServices:
         others = [voter.key for voter in self._topology.voters if voter != own]
         if not (others and self._group.system.members() and self._group.system.voters == {str(own)}):
             return []
-        reason = (
-            f"it is the only voter of its Raft group, so one lost disk loses all data. It adds {', '.join(others)} "
-            "once they all run with empty folders. Or add them with `orbit-net members add`, or drop them from voters"
-        )
-        return [reason]
+        names = ", ".join(others)
+        remedy = f"It adds {names} once they all run with empty folders. Or add them with `orbit-net members add`"
+        if len(self._group.system.members()) > 1:  # with a learner, the group no longer grows by itself
+            remedy = f"Make {names} voters with `orbit-net members add`"
+        risk = "it is the only voter of its Raft group, so one lost disk loses all data"
+        return [f"{risk}. {remedy}, or drop them from voters"]
 
     def why_not_ready(self) -> str:
         """Return the reason why a node that is not ready is not."""

@@ -57,6 +57,22 @@ async def test_lone_voter_adds_its_listed_voters_once_all_are_up_and_then_surviv
         assert await states_of(nodes.nodes["a"]) == {"ann": Purse(ONE)}
 
 
+async def test_lone_voter_with_a_learner_names_the_command_that_makes_its_listed_voters(cli, tmp_path):
+    async with wallets(tmp_path, started=False) as nodes:
+        everyone = nodes.peers
+        nodes.peers = {"a": everyone["a"]}
+        await nodes.start("a")
+        await nodes.stop()
+        nodes.peers = everyone
+        await nodes.start("b", wait=False)
+        await nodes.start("a")
+        await cli("members add --learner", everyone["a"], f"http://{everyone['b']}")
+        _, output = await cli.attempt("status --interval 0", everyone["a"])
+        assert "Make b, c voters with `orbit-net members add`" in " ".join(output.split())
+        await cli("members add", everyone["a"], f"http://{everyone['b']}")
+        assert voters_of(nodes.nodes["a"]) == "ab"
+
+
 async def test_program_adds_the_listed_voters_while_the_lone_voter_does(tmp_path):
     async with wallets(tmp_path, started=False) as nodes:
         everyone = nodes.peers
