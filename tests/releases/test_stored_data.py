@@ -397,7 +397,7 @@ def test_shard_map_and_backup_are_written_byte_for_byte_as_in_release_0_2_0(tmp_
     writer = BackupWriter(copy := io.BytesIO())
     with (folder / "cluster.backup").open("rb") as file:
         file.readline()
-        for part in _parts(file, lambda size: None):
+        for part in _parts(file, file.tell(), lambda size: None):
             writer.add(part)
     writer.finish()
     assert copy.getvalue() == (folder / "cluster.backup").read_bytes()

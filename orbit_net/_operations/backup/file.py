@@ -24,7 +24,7 @@ from orbit_net.errors import DecodeError
 from orbit_net.proto.orbit.node import StatePart
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
 _HEADER: Final = b"orbit-net backup 1\n"
@@ -69,11 +69,19 @@ def _header_before(first: StatePart) -> bytes:
 
 
 class BackupFile(NamedTuple):
-    """An open file whose ``checksum`` identifies it. ``parts`` is None if it has no header of a backup."""
+    """An open file.
+
+    Attributes:
+        checksum: Identifies the file.
+        parts: Its messages, or None if it has no header of a backup.
+        is_of_embedded: Whether it is a backup of ``EmbeddedNode`` instances.
+        snapshot: The data of Raft's snapshot among the parts. Each iteration reads the file again.
+    """
 
     checksum: bytes
     parts: Iterator[StatePart] | None
     is_of_embedded: bool = False
+    snapshot: Iterable[bytes] = ()
 
 
 @contextmanager
@@ -98,11 +106,24 @@ def open_backup(path: Path, progress: Callable[[int], None] = lambda size: None)
             digest.update(file.read(min(_PIECE, size - start)))
         if digest.digest() != checksum:
             raise DecodeError(f"{path} is truncated or corrupt: its checksum is wrong")
-        file.seek(len(header))
-        yield BackupFile(checksum, _parts(file, progress), header == _HEADER_OF_EMBEDDED)
+        parts = _parts(file, len(header), progress)
+        yield BackupFile(checksum, parts, header == _HEADER_OF_EMBEDDED, _Snapshot(file, len(header)))
 
 
-def _parts(file: BinaryIO, progress: Callable[[int], None]) -> Iterator[StatePart]:
+def _parts(file: BinaryIO, position: int, progress: Callable[[int], None]) -> Iterator[StatePart]:
+    file.seek(position)
     while length := int.from_bytes(file.read(_LENGTH), "little"):
-        yield _codec.decode(file.read(length), StatePart)
-        progress(file.tell())
+        data = file.read(length)
+        position = file.tell()
+        yield _codec.decode(data, StatePart)
+        progress(position)
+        file.seek(position)  # another iteration may have moved it
+
+
+class _Snapshot:
+    def __init__(self, file: BinaryIO, start: int) -> None:
+        self._file = file
+        self._start = start
+
+    def __iter__(self) -> Iterator[bytes]:
+        return (part.snapshot for part in _parts(self._file, self._start, lambda size: None) if part.snapshot)

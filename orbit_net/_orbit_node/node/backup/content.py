@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from orbit_net._actors.state.store import Record
-from orbit_net._operations.backup.embedded import EmbeddedBackup, collect_embedded
 from orbit_net._operations.backup.file import open_backup
 from orbit_net._operations.backup.parts import decode_states
 from orbit_net._orbit_node.homes.encoding import view_from_proto
+from orbit_net._orbit_node.node.backup.group_outline import collect_embedded
 from orbit_net._rpc.codec.steps import drain
 from orbit_net._transports.group.section import read_section
 from orbit_net._transports.group.state import SystemState
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
+    from orbit_net._operations.backup.embedded import EmbeddedBackup
     from orbit_net._operations.backup.file import BackupFile
     from orbit_net._orbit_node.node.backup.record_file import RecordFile
     from orbit_net.model import AddressableReference, NodeId
@@ -71,8 +72,8 @@ def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: N
     Raises :class:`OSError`, and :class:`DecodeError` for a file that is damaged, of a newer format, or no backup.
     """
     with open_backup(path, progress) as file:
-        if file.parts is not None and file.is_of_embedded:
-            return collect_embedded(file.checksum, file.parts)
+        if file.is_of_embedded:
+            return collect_embedded(file)
         return collect_backup(path, file, [])
 
 

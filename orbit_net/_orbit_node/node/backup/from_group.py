@@ -19,16 +19,14 @@ from orbit_net._actors.replicated.rows import CLOCK, RECORD
 from orbit_net._actors.replicated.store import record_in
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_STATE, Record
 from orbit_net._base.strict_json import read_own_json, write_json
-from orbit_net._operations.backup.embedded import collect_embedded
+from orbit_net._operations.backup.embedded import GroupParts
 from orbit_net._orbit_node.durable.turns.overflow import new_buckets
 from orbit_net._orbit_node.node.backup.content import Backup
 from orbit_net._orbit_node.node.backup.record_file import record_file
 from orbit_net._orbit_node.node.backup.unmovable import check_only_actors
-from orbit_net._rpc.codec.steps import drain
 from orbit_net._transports.common.idempotency import ACTOR_KEYS
 from orbit_net._transports.group.clock import LAG_ROW, lag_in
 from orbit_net._transports.group.receipts import Receipt as GroupReceipt
-from orbit_net._transports.group.section import PieceReader, read_frames
 from orbit_net._transports.transactions.replicated.rows import STATE, type_of_state
 
 if TYPE_CHECKING:
@@ -51,7 +49,7 @@ def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile)
     """
     with record_file() as keys:
         content = _Content(records, keys)
-        content.read(checksum, parts)
+        content.read(parts)
         for actor, receipts in content.receipts():
             records.extend(_with_keys(actor, records.get(actor), receipts))
     return Backup(checksum, actors=records, unsharded=True)
@@ -68,26 +66,17 @@ class _Content:
         self._participants: set[str] = set()
         self._other_keys = 0
 
-    def read(self, checksum: bytes, parts: Iterable[StatePart]) -> None:
+    def read(self, parts: Iterable[StatePart]) -> None:
         """Read all parts, and refuse what cannot move."""
-        others: list[StatePart] = []
-
-        def pieces() -> Iterator[bytes]:
-            for part in parts:
-                if part.snapshot:
-                    yield part.snapshot
-                else:
-                    others.append(part)
-
-        snapshot = pieces()
-        machine = drain(read_frames(PieceReader(snapshot), self._add_rows, self._add_receipt))
-        has_machine = any(machine or ())
-        for _ in snapshot:  # the sections of further nodes follow it
-            pass
-        for _, hosted in collect_embedded(checksum, others).sections.values():
+        group = GroupParts(parts)
+        group.read(self._add_rows, self._add_receipt)
+        for _, hosted in group.sections.values():
             self._participants.update(actor.addressable_type for actor in hosted.states)
         check_only_actors(
-            "an OrbitNode", participants=self._participants, has_machine=has_machine, other_keys=self._other_keys
+            "an OrbitNode",
+            participants=self._participants,
+            has_machine=group.has_machine_data,
+            other_keys=self._other_keys,
         )
 
     def _add_rows(self, rows: Iterable[tuple[str, str]]) -> None:

@@ -85,10 +85,11 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             held = {shard: Home(node, log.log_id, 1) for shard, home in homes.items() if home.node == node}
         if backup.raft is not None:
             members = replace(Membership.of(map(str, nodes)), cluster=restored_id(digest[8:]))
-            data: Iterable[bytes] = backup.snapshot
-            if backup.keyspace is not None:
-                data = chain(section_of(backup.system, has_machine=True), _renewed(backup.keyspace, config, bump))
-            snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, with_bumped_token(data, bump))
+            if backup.keyspace is None:
+                data = with_bumped_token(backup.snapshot, bump)
+            else:
+                data = _renewed(backup.system, backup.keyspace, config, bump)
+            snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, data)
             write_restored_log(folder / "raft", node, snapshot)
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
         store.save(Record(fresh=True) if backup.unsharded else record)
@@ -132,8 +133,9 @@ def _merge(sections: Iterable[Section], shards: frozenset[NodeId]) -> Mapping[Ad
     return states
 
 
-def _renewed(keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[bytes]:
+def _renewed(system: SystemState, keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[bytes]:
     """Return a snapshot without the old nodes' directory entries, at a higher revision, and compacted there."""
+    system.table.update(bumped_token(system.table, bump))
     prefix = f"{config.directory.prefix}/".encode()
     versions = keyspace.versions
     entries = versions.range(prefix, prefix[:-1] + b"0") if config.directory.kind == "raft" else []
@@ -144,7 +146,7 @@ def _renewed(keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[byte
         if pair.key.removeprefix(prefix).partition(b"/")[2] == b"fence" and (offset := decode_offset(pair.value)):
             keyspace.apply(0, encode_request(PutRequest(key=pair.key, value=b"%d" % max(1, offset - bump))))
     bump_revision(keyspace, bump, prefix=prefix)
-    return keyspace.snapshot_pieces()
+    return chain(section_of(system, has_machine=True), keyspace.snapshot_pieces())
 
 
 def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
@@ -177,8 +179,7 @@ def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
             last = _token_entries(_whole_log(stored, storage), term, log.last_index + 1, bump)
             data: Iterable[bytes] = replace(carried, entries=[*carried.entries, *last]).encode()
         else:
-            system.table.update(bumped_token(system.table, bump))
-            data = chain(section_of(system, has_machine=True), _renewed(keyspace, config, bump))
+            data = _renewed(system, keyspace, config, bump)
         storage.persist(HardState(term), Snapshot(log.last_index + bump, term, members, data), ())
         # The new cluster has no history under another name, so its only member takes the log over like an empty one.
         storage.check_owner(str(config.node_id), is_empty=True, is_member=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -12,7 +13,7 @@ from orbit_net.keyspace import Keyspace
 from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable
 
 
 def bump_revision(keyspace: Keyspace, bump: int, *, prefix: bytes = b"") -> None:
@@ -28,12 +29,15 @@ def bump_revision(keyspace: Keyspace, bump: int, *, prefix: bytes = b"") -> None
     versions.compact(versions.revision)
 
 
-def with_bumped_revision(snapshot: Sequence[bytes], bump: int) -> Sequence[bytes]:
-    """Return a Raft snapshot's data after :func:`bump_revision`, or unchanged if it is another state machine's."""
+def with_bumped_revision(snapshot: Iterable[bytes], bump: int) -> Iterable[bytes]:
+    """Return a Raft snapshot's data after :func:`bump_revision`, or unchanged if it is another state machine's.
+
+    ``snapshot`` is read more than once, and the result can be too. Only one with a key space is held in memory.
+    """
     keyspace = Keyspace()
     *_, end = keyspace.snapshot_pieces()
     # A subclass may have appended data of its own, which a plain key space would drop.
-    if not b"".join(snapshot[-len(end) :]).endswith(end):
+    if not b"".join(deque(snapshot, maxlen=len(end))).endswith(end):
         return snapshot
     system, rest = drain(read_section(snapshot))
     if rest is None:

@@ -4,14 +4,12 @@ import glob
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, Self
 
 import typer
 
-from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.state.store import is_actor
 from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._operations.backup.file import BackupFile, open_backup
@@ -113,10 +111,10 @@ def read_file(file: Path) -> Backup | EmbeddedBackup:
 
 
 @contextmanager
-def opened(file: Path) -> Iterator[BackupFile]:
-    """Verify a backup, and give its parts as they are read. Raises like :func:`read_file`."""
-    with _reading(file) as progress, open_backup(file, progress.update) as source:
-        yield source
+def opened(file: Path, stack: ExitStack) -> Iterator[BackupFile]:
+    """Verify a backup, and give its parts as they are read. ``stack`` closes it. Raises like :func:`read_file`."""
+    with _reading(file) as progress:
+        yield stack.enter_context(open_backup(file, progress.update))
 
 
 @contextmanager
@@ -139,10 +137,7 @@ def read_shards(file: Path) -> Backup:
 def summary(backup: Backup | EmbeddedBackup) -> dict[str, int]:
     """Return the figures of a backup."""
     if isinstance(backup, EmbeddedBackup):
-        figures = backup.summary()
-        if actors := sum(row.startswith(RECORD) and is_actor(row.removeprefix(RECORD)) for row in backup.system.table):
-            figures["replicated_states"] += actors
-        return figures
+        return backup.summary()
     known: dict[str, int] = {}
     if (keyspace := backup.keyspace) is not None:
         keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)

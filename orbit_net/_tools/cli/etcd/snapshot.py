@@ -13,9 +13,10 @@ import typer
 from orbit_net._base.log.escape import printable
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded, restore_voter
-from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors, collect_embedded
+from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors
 from orbit_net._orbit_node.node.backup.content import collect_backup
 from orbit_net._orbit_node.node.backup.from_group import from_group
+from orbit_net._orbit_node.node.backup.group_outline import collect_embedded
 from orbit_net._orbit_node.node.backup.record_file import has_sqlite, record_file
 from orbit_net._orbit_node.node.backup.recovery import BUMP
 from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
@@ -135,10 +136,10 @@ def _restore_embedded(
 ) -> Mapping[str, int]:
     """Write the folder of an ``EmbeddedNode``, and return the figures of the backup."""
     with ExitStack() as stack:
-        with opened(file) as source:
+        with opened(file, stack) as source:
             backup: EmbeddedBackup | MovedActors
-            if source.parts is not None and source.is_of_embedded:
-                backup = collect_embedded(source.checksum, source.parts)
+            if source.is_of_embedded:
+                backup = collect_embedded(source)
             elif voters is None:
                 raise CommandError(
                     f"{file} is no backup of EmbeddedNode instances. To move its actors into a group, name all voters "
@@ -188,7 +189,7 @@ def _configured(config: Path | None, *, is_of_embedded: bool) -> NodeConfig:
 
 def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: bool) -> None:
     with ExitStack() as stack:
-        with opened(file) as source:
+        with opened(file, stack) as source:
             node = _configured(config, is_of_embedded=source.is_of_embedded)
             if source.parts is not None and source.is_of_embedded:
                 backup = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
