@@ -109,3 +109,12 @@ def test_group_into_group(tmp_path, token, added):
     assert system.table == {TOKEN_ROW: str(token + added)} | actors(LARGE)
     assert system.receipts.by_name == receipts
     assert machine is None
+
+
+def test_group_into_keyspace(tmp_path):
+    folder = restore_both(tmp_path, lambda count: group_backup(tmp_path / "backup", actors(count), {}), into_keyspace)
+    keys = [pair.key.partition(b":state/")[2].decode() for pair in pairs_in(folder)]
+    assert {key for key in keys if "Till" in key} == {
+        f"due/{DUE:019}/Till/0",
+        *(f"actors/Till/{number}" for number in range(LARGE)),
+    }

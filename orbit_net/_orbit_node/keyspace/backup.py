@@ -6,18 +6,24 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._orbit_node.keyspace.core.keyspace import Keyspace
-from orbit_net._orbit_node.keyspace.core.snapshot import check_format
+from orbit_net._orbit_node.keyspace.core.leases import Leases
+from orbit_net._orbit_node.keyspace.core.mvcc import MvccStore
+from orbit_net._orbit_node.keyspace.core.snapshot import check_format, write_parts
 from orbit_net.errors import DecodeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from orbit_net.proto.mvccpb import KeyValue
+
 
 _PAGE: Final = 512
 """The data is padded to a multiple of this size. etcdctl detects the checksum by the remainder."""
 _CHECKSUM: Final = 32
 _PIECE: Final = 1_048_576
+_PAGE_OF_PAIRS: Final = 262_144
+"""Bytes of keys and values that are encoded together."""
 
 
 def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
@@ -30,6 +36,32 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
     rest = bytes(-size % _PAGE)
     digest.update(rest)
     yield rest + digest.digest()
+
+
+def snapshot_with(keyspace: Keyspace, pairs: Iterable[KeyValue]) -> Iterator[bytes]:
+    """Yield the snapshot that a key space would have with further ``pairs``, of which few are in memory at a time.
+
+    The pairs must have new keys, no lease, and a revision before the one at which the key space was compacted.
+    """
+    pieces = keyspace.snapshot_pieces()
+    yield next(pieces)  # the revisions
+    left = iter(pairs)
+    while (page := _page_of(left, keyspace.versions.compacted)).size:
+        _, *keys, _ = write_parts(page, Leases())  # without the revisions and the end
+        yield from keys
+    yield from pieces
+
+
+def _page_of(pairs: Iterator[KeyValue], revision: int) -> MvccStore:
+    """Return a store with the next pairs, and no history."""
+    page = MvccStore()
+    page.begin_at(revision, revision)
+    page.changes[revision] = ()
+    for pair in pairs:
+        page.load(pair)
+        if page.size >= _PAGE_OF_PAIRS:
+            break
+    return page
 
 
 def read_backup(path: Path) -> Keyspace:

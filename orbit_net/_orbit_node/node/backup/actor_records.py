@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
 
@@ -21,10 +21,11 @@ from orbit_net._orbit_node.stores.identity import IDENTITY, Identity
 from orbit_net.errors import ConfigurationError
 from orbit_net.keyspace import Keyspace
 from orbit_net.proto.etcdserverpb import DeleteRangeRequest
+from orbit_net.proto.mvccpb import KeyValue
 from orbit_net.proto.orbit.node import SnapshotHead
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from orbit_net._actors.state.store import Record
     from orbit_net._orbit_node.node.backup.content import Backup
@@ -39,29 +40,41 @@ def count_actors(backup: Backup) -> int:
     return sum(bool(ANY_RECORD.search(pair.key)) for pair in backup.keyspace.versions.range(b"", None))
 
 
-def prepare_actors(backup: Backup, config: NodeConfig) -> tuple[Backup, Callable[[], Identity | None]]:
-    """Check that the node's store can take the backup's actors.
+class Prepared(NamedTuple):
+    """The actors of a backup, which the node's store can take.
 
-    Returns the backup to restore, whose key space has them if that is the store, and a function that writes them to
-    any other store and returns the store's new identity. Raises :class:`ConfigurationError` and :class:`StorageError`.
+    Attributes:
+        backup: The backup to restore.
+        write: Writes the actors to a store other than the key space, and returns the store's new identity.
+        pairs: What to add to the backup's key space, if that is the new store. It can be read once.
     """
+
+    backup: Backup
+    write: Callable[[], Identity | None] = lambda: None
+    pairs: Iterable[KeyValue] = ()
+
+
+def prepare_actors(backup: Backup, config: NodeConfig) -> Prepared:
+    """Check that the node's store can take the actors. Raises :class:`ConfigurationError` and :class:`StorageError`."""
     keys = state_keys(config)
     records = from_keyspace(backup, keys) if backup.actors is None else backup.actors
     has_records = any(record.actor != IDENTITY for record in records)
     if store_kind(config) is StoreKind.KEYSPACE:
+        pairs: Iterable[KeyValue] = ()
         if backup.actors is not None:
-            keyspace = _with_records(backup.keyspace or Keyspace(), keys, records)
+            keyspace = _with_empty_store(backup.keyspace or Keyspace(), keys)
             backup = replace(backup, keyspace=keyspace, raft=backup.raft or SnapshotHead(keyspace=True))
+            pairs = _pairs(records, keys, keyspace.revision)
         if has_records and backup.keyspace is not None:
             identity = Identity(sha256(backup.checksum).hexdigest()[:16])  # the same on every node
             stored = backup.keyspace.versions.get(keys.actors + IDENTITY.encode())
             write = Write(IDENTITY, 0 if stored is None else stored.mod_revision, 0, identity.encode())
             backup.keyspace.apply(0, encode_request(keys.transaction([write])))
-            return backup, lambda: identity
+            return Prepared(backup, lambda: identity, pairs)
     elif has_records:
         anyio.run(_check, config, records)
-        return backup, partial(anyio.run, _write, config, records)
-    return backup, lambda: None
+        return Prepared(backup, partial(anyio.run, _write, config, records))
+    return Prepared(backup)
 
 
 def from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
@@ -80,13 +93,21 @@ def from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
     return records
 
 
-def _with_records(keyspace: Keyspace, keys: StateKeys, records: Iterable[Record]) -> Keyspace:
+def _with_empty_store(keyspace: Keyspace, keys: StateKeys) -> Keyspace:
     keyspace.apply(0, encode_request(DeleteRangeRequest(key=keys.root, range_end=end_of(keys.root))))
     keyspace.apply(0, encode_request(keys.mark()))
-    for record in records:
-        if record.actor != IDENTITY:
-            keyspace.apply(0, encode_request(keys.transaction([Write(record.actor, 0, 0, record.data, record.due)])))
     return keyspace
+
+
+def _pairs(records: Iterable[Record], keys: StateKeys, revision: int) -> Iterator[KeyValue]:
+    """Yield what a commit of the records at ``revision`` puts into an empty store."""
+    for record in records:
+        if record.actor == IDENTITY:
+            continue
+        for operation in keys.transaction([Write(record.actor, 0, 0, record.data, record.due)]).success:
+            put = operation.request_put
+            assert put is not None
+            yield KeyValue(key=put.key, value=put.value, create_revision=revision, mod_revision=revision, version=1)
 
 
 async def _check(config: NodeConfig, records: list[Record] | RecordFile) -> None:

@@ -15,6 +15,7 @@ from orbit_net._orbit_node.etcd.fencing import decode_offset
 from orbit_net._orbit_node.homes.core import UNKNOWN, merge_states
 from orbit_net._orbit_node.homes.record import Home, Record
 from orbit_net._orbit_node.homes.store import RecordStore
+from orbit_net._orbit_node.keyspace.backup import snapshot_with
 from orbit_net._orbit_node.keyspace.core.commands import decode_request, encode_request
 from orbit_net._orbit_node.node.backup.actor_records import prepare_actors
 from orbit_net._orbit_node.node.backup.revisions import bump_revision
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from orbit_net._orbit_node.node.backup.content import Backup, Section
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net.model import AddressableReference
+    from orbit_net.proto.mvccpb import KeyValue
     from orbit_net.raft import RaftCommand, Recovered
 
 
@@ -72,7 +74,7 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
     homes = {shard: Home(each, UNKNOWN, 0) for each in nodes for section in assigned[each] for shard in section.shards}
     # A snapshot of the key space has no transactional state: that is lost, and must not read as initial.
     record = Record(homes or {each: Home(each, UNKNOWN, 0) for each in nodes}, digest[:8].hex())
-    backup, write_actors = prepare_actors(backup, config)
+    backup, write_actors, pairs = prepare_actors(backup, config)
     with closing(RecordStore(folder)) as store:
         store.load()
         store.save(Record(restoring=True))
@@ -88,7 +90,7 @@ def restore(backup: Backup, config: NodeConfig, *, bump: int = BUMP) -> int:
             if backup.keyspace is None:
                 data = with_bumped_token(backup.snapshot, bump)
             else:
-                data = _renewed(backup.system, backup.keyspace, config, bump)
+                data = _renewed(backup.system, backup.keyspace, config, bump, pairs)
             snapshot = Snapshot(backup.raft.index + bump, backup.raft.term + 1, members, data)
             write_restored_log(folder / "raft", node, snapshot)
         record = replace(record, homes={**record.homes, **held}, held=frozenset(held))
@@ -133,8 +135,10 @@ def _merge(sections: Iterable[Section], shards: frozenset[NodeId]) -> Mapping[Ad
     return states
 
 
-def _renewed(system: SystemState, keyspace: Keyspace, config: NodeConfig, bump: int) -> Iterable[bytes]:
-    """Return a snapshot without the old nodes' directory entries, at a higher revision, and compacted there."""
+def _renewed(
+    system: SystemState, keyspace: Keyspace, config: NodeConfig, bump: int, pairs: Iterable[KeyValue] = ()
+) -> Iterable[bytes]:
+    """Return a snapshot with further ``pairs`` and no old directory entries, compacted at a higher revision."""
     system.table.update(bumped_token(system.table, bump))
     prefix = f"{config.directory.prefix}/".encode()
     versions = keyspace.versions
@@ -146,7 +150,7 @@ def _renewed(system: SystemState, keyspace: Keyspace, config: NodeConfig, bump: 
         if pair.key.removeprefix(prefix).partition(b"/")[2] == b"fence" and (offset := decode_offset(pair.value)):
             keyspace.apply(0, encode_request(PutRequest(key=pair.key, value=b"%d" % max(1, offset - bump))))
     bump_revision(keyspace, bump, prefix=prefix)
-    return chain(section_of(system, has_machine=True), keyspace.snapshot_pieces())
+    return chain(section_of(system, has_machine=True), snapshot_with(keyspace, pairs))
 
 
 def force_new_cluster(config: NodeConfig, *, bump: int = BUMP) -> int:
