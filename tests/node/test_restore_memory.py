@@ -3,19 +3,30 @@
 import json
 import tracemalloc
 from contextlib import closing
+from types import SimpleNamespace
 
+import anyio
 import pytest
 
-from orbit_net._actors.replicated.keys import key_name
+from orbit_net._actors.classes.records.receipts import receipts_in
+from orbit_net._actors.replicated.keys import key_name, read_key_name
 from orbit_net._actors.replicated.rows import RECORD, due_row
-from orbit_net._operations.backup.file import BackupWriter
+from orbit_net._operations.backup.file import BackupWriter, open_backup
 from orbit_net._operations.backup.parts import snapshot_parts
+from orbit_net._orbit_node.durable.turns.overflow import buckets_of, find
+from orbit_net._orbit_node.homes.core import View
+from orbit_net._orbit_node.homes.encoding import view_to_proto
+from orbit_net._orbit_node.homes.record import Home
+from orbit_net._orbit_node.node.backup.from_group import from_group
+from orbit_net._orbit_node.node.backup.record_file import record_file
 from orbit_net._rpc.codec.steps import drain
+from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.group.section import frames_of, read_section, section_with
 from orbit_net._transports.group.tokens import TOKEN_ROW
 from orbit_net.cli import main
 from orbit_net.keyspace import Keyspace
-from orbit_net.proto.orbit.node import EmbeddedSection, SnapshotHead, StatePart
+from orbit_net.model import NodeId
+from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, EmbeddedSection, SnapshotHead, StatePart
 from orbit_net.raft import DurableStorage
 
 pytestmark = pytest.mark.slow
@@ -118,3 +129,60 @@ def test_group_into_keyspace(tmp_path):
         f"due/{DUE:019}/Till/0",
         *(f"actors/Till/{number}" for number in range(LARGE)),
     }
+
+
+def orbit_backup(file, records):
+    node = NodeId("a")
+    view = View(node, {node: Home(node, 0, 0)}, "", recorded=False, fresh=True, used=False)
+    parts = [StatePart(actors=ActorRecords(records=[ActorRecord(actor=name, data=data)])) for name, data in records]
+    return write_backup(file, [*parts, StatePart(view=view_to_proto(view))])
+
+
+def keys_of_one_actor(count):
+    result = json.dumps(json.dumps(PADDING))
+    return {key_name("Till/0", f"k{number}"): ("digest", DUE + number + 0.5, 0, result) for number in range(count)}
+
+
+def test_keys_of_one_actor_into_orbit_node_and_back(tmp_path):
+    def of_group(count):
+        return group_backup(tmp_path / "backup", actors(1), keys_of_one_actor(count))
+
+    def of_orbit_node(count):
+        with open_backup(of_group(count)) as file, record_file() as records:
+            from_group(file.checksum, file.parts, records)
+            check_all_keys_are_found(records, count)
+            return orbit_backup(tmp_path / "records", ((one.actor, one.data) for one in records))
+
+    for name in ("there", "back"):
+        (tmp_path / name).mkdir()
+    restore_both(tmp_path / "there", of_group, into_orbit_node)
+    system, _ = snapshot_in(restore_both(tmp_path / "back", of_orbit_node, into_group))
+    assert system.receipts.by_name == keys_of_one_actor(LARGE)
+
+
+def check_all_keys_are_found(records, count):
+    async def load(name):
+        return records.get(name)
+
+    async def times_in_buckets(keys):
+        return [(await find(SimpleNamespace(load=load), "Till/0", key, 0)).at for key in keys]
+
+    table = json.loads(records.get("Till/0").data)["keys"]
+    own = list(receipts_in("keys", table))
+    keys = [f"k{number}" for number in range(count)]
+    assert own == keys[-len(own) :]
+    assert max(anyio.run(times_in_buckets, keys[: -len(own)])) == table["forgotten"]
+
+
+def test_key_in_several_records_moves_once_with_its_latest_receipt(tmp_path):
+    def keys(**times):
+        return {"forgotten": 0, "receipts": {key: [at, "digest", "1", None] for key, at in times.items()}}
+
+    buckets = {"a": keys(own=1, above=5, below=1), "a0": keys(other=1), "a1": keys(above=2), "a1f": keys(below=7)}
+    stored = {buckets_of("Till/0") + path: json.dumps({"format": 1, "keys": one}) for path, one in buckets.items()}
+    stored["Till/0"] = record(keys=keys(own=9))
+    backup = orbit_backup(tmp_path / "backup", ((name, text.encode()) for name, text in stored.items()))
+    assert main(["snapshot", "restore", str(backup), *into_group(tmp_path / "a")]) == 0
+    system, _ = snapshot_in(tmp_path / "a")
+    times = {read_key_name(name)[1]: fields[1] - DEFAULT_TTL for name, fields in system.receipts.by_name.items()}
+    assert times == {"own": 9, "above": 5, "below": 7, "other": 1}

@@ -1,26 +1,26 @@
 """Converts the backup of a Raft group into the records of an ``OrbitNode``'s state store. Blocking.
 
 A row of an actor is already its record, but without receipts: the group has those in one table. They are sorted by
-actor in a temporary file, so only one actor's keys are in memory at a time.
+actor and age in a temporary file. The newest go into the actor's record, and the others are sorted again for buckets.
 
 The result depends only on the file. Each node is restored separately, and compares it with the shared store.
 """
 
 from __future__ import annotations
 
-from itertools import count, groupby
+from itertools import chain, count, groupby, islice
 from typing import TYPE_CHECKING, Final
 
 from orbit_net._actors.classes.records.clock_mark import mark_record
 from orbit_net._actors.classes.records.document import Document
-from orbit_net._actors.classes.records.receipts import Receipts, Table
+from orbit_net._actors.classes.records.receipts import Receipt, Receipts, Table
 from orbit_net._actors.replicated.keys import read_key_name, record_receipt
 from orbit_net._actors.replicated.rows import CLOCK, RECORD
 from orbit_net._actors.replicated.store import record_in
 from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_STATE, Record
 from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._operations.backup.embedded import GroupParts
-from orbit_net._orbit_node.durable.turns.overflow import new_buckets
+from orbit_net._orbit_node.durable.turns.overflow import buckets_of, new_buckets, read_bucket
 from orbit_net._orbit_node.node.backup.content import Backup
 from orbit_net._orbit_node.node.backup.record_file import record_file
 from orbit_net._orbit_node.node.backup.unmovable import check_only_actors
@@ -30,9 +30,8 @@ from orbit_net._transports.group.receipts import Receipt as GroupReceipt
 from orbit_net._transports.transactions.replicated.rows import STATE, type_of_state
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
-    from orbit_net._actors.classes.records.receipts import Receipt
     from orbit_net._orbit_node.node.backup.record_file import RecordFile
     from orbit_net.proto.orbit.node import StatePart
 
@@ -40,6 +39,9 @@ _OWN_KEYS: Final = (MAX_COMMIT_BYTES - MAX_STATE) // 2
 """Bytes of keys in an actor's own record. They fit a commit beside any state, and the next save drops no result."""
 _AROUND_NOTE: Final = 3
 """Bytes of the quotes and the comma of a receipt's note."""
+_CHUNK: Final = 500
+"""Keys that are sorted into buckets together."""
+_END_OF_TIME: Final = 10**18
 
 
 def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile) -> Backup:
@@ -47,11 +49,11 @@ def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile)
 
     Raises :class:`ConfigurationError` if the group has more than actors, and :class:`DecodeError`.
     """
-    with record_file() as keys:
+    with record_file() as keys, record_file() as older:
         content = _Content(records, keys)
         content.read(parts)
         for actor, receipts in content.receipts():
-            records.extend(_with_keys(actor, records.get(actor), receipts))
+            records.extend(_with_keys(actor, records.get(actor), receipts, older))
     return Backup(checksum, actors=records, unsharded=True)
 
 
@@ -100,32 +102,57 @@ class _Content:
         actor, key = read_key_name(name)
         data = write_json([key, fingerprint, expires, index, result], may_be_deep=False).encode()
         # The space sorts before each character of an ID, so an actor's keys are adjacent.
-        self._keys.extend([Record(f"{actor} {next(self._numbers)}", 0, 0, data)])
+        age = _END_OF_TIME - int(expires)
+        self._keys.extend([Record(f"{actor} {age:019} {next(self._numbers)}", 0, 0, data)])
 
-    def receipts(self) -> Iterator[tuple[str, dict[str, Receipt]]]:
-        """Yield each actor that has keys, with their receipts."""
+    def receipts(self) -> Iterator[tuple[str, Iterator[tuple[str, Receipt]]]]:
+        """Yield each actor that has keys, with those and their receipts, the newest first."""
         for actor, stored in groupby(self._keys, key=lambda record: record.actor.partition(" ")[0]):
             items = (read_own_json(record.data.decode()) for record in stored)
-            yield actor, {key: record_receipt(GroupReceipt(*fields), self._lag) for key, *fields in items}
+            yield actor, ((key, record_receipt(GroupReceipt(*fields), self._lag)) for key, *fields in items)
 
 
-def _with_keys(actor: str, record: Record | None, receipts: Mapping[str, Receipt]) -> list[Record]:
-    """Return an actor's record with its newest keys, and the buckets with the others."""
-    older = sorted(receipts, key=lambda key: (receipts[key].at, key))
-    newest: list[str] = []
+def _with_keys(
+    actor: str, record: Record | None, receipts: Iterator[tuple[str, Receipt]], older: RecordFile
+) -> Iterator[Record]:
+    """Yield an actor's record with its newest keys, and the buckets with the others, which ``older`` sorts."""
+    newest: dict[str, Receipt] = {}
+    forgotten = 0
     size = 0
-    while older:
-        receipt = receipts[older[-1]]
-        size += Table.of({older[-1]: receipt}).size + len(receipt.note) + _AROUND_NOTE
+    for key, receipt in receipts:
+        size += Table.of({key: receipt}).size + len(receipt.note) + _AROUND_NOTE
         if newest and size > _OWN_KEYS:  # a table without entries is not written, and would lose ``forgotten``
+            forgotten = receipt.at  # the node looks into the buckets only while this time is recent
+            yield from _buckets(actor, _by_hash(actor, chain([(key, receipt)], receipts), older))
             break
-        newest.append(older.pop())
-    table = Table.of({key: receipts[key] for key in reversed(newest)})
-    if older:  # the node looks into the buckets only while this time is recent
-        table = table._replace(forgotten=receipts[older[-1]].at)
-    own = Receipts(keys=table)
+        newest[key] = receipt
+    own = Receipts(keys=Table.of(dict(reversed(newest.items())))._replace(forgotten=forgotten))
     if record is None:  # a group has no row for an actor that was deleted, or only read
         record = Record(actor, 0, 0, Document().text(1).encode())
         own = own.of_deleted_state()
-    data = record.data.removesuffix(b"}") + own.fields().encode() + b"}"
-    return [record._replace(data=data), *new_buckets(actor, {key: receipts[key] for key in older})]
+    yield record._replace(data=record.data.removesuffix(b"}") + own.fields().encode() + b"}")
+
+
+def _by_hash(actor: str, receipts: Iterable[tuple[str, Receipt]], file: RecordFile) -> Iterator[tuple[str, Receipt]]:
+    """Yield an actor's keys in the order of their paths in the trie of buckets."""
+    for key, receipt in receipts:
+        data = write_json([key, *receipt], may_be_deep=False).encode()
+        file.extend([Record(f"{actor} {buckets_of(key)}", 0, 0, data)])  # keys and actors have the same hash function
+    for record in file.starting_with(f"{actor} "):
+        key, *fields = read_own_json(record.data.decode())
+        yield key, Receipt(*fields)
+
+
+def _buckets(actor: str, receipts: Iterator[tuple[str, Receipt]]) -> Iterator[Record]:
+    """Yield the buckets for the result of :func:`_by_hash`. One that is repeated replaces its earlier form.
+
+    Further keys can meet only the buckets on the path to the last one, so only those are built again.
+    """
+    on_path: dict[str, Receipt] = {}
+    while chunk := dict(islice(receipts, _CHUNK)):
+        buckets = list(new_buckets(actor, on_path | chunk))
+        yield from buckets
+        on_path = {}
+        for bucket in buckets:
+            if buckets[-1].actor.startswith(bucket.actor):
+                on_path |= read_bucket(bucket)

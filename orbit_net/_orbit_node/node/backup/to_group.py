@@ -37,7 +37,7 @@ from orbit_net._transports.group.section import frames_of, read_section, section
 from orbit_net.errors import ConfigurationError, DecodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from orbit_net._actors.classes.records.receipts import Receipt
@@ -127,16 +127,8 @@ class _Table:
     def frames(self) -> Iterator[bytes]:
         """Yield the frames of the snapshot. Raises :class:`DecodeError`."""
         size = 0
-        for record in self._records:
-            try:
-                with expecting_document():
-                    self._add(record)
-            except Mismatch as error:
-                raise DecodeError(
-                    f"cannot restore the backup into a Raft group: the record {record.actor} cannot be read: {error}. "
-                    "Nothing was changed. Repair it on an OrbitNode with 'orbit-net state', and take a new backup"
-                ) from None
-            size += len(record.data)
+        for added in self._add_all():
+            size += added
             if size >= _PIECE:
                 yield from frames_of(self._rows, self._receipts)
                 self._rows.clear()
@@ -146,42 +138,80 @@ class _Table:
             self._rows[CLOCK] = str(self._latest_since)
         yield from frames_of(self._rows, self._receipts)
 
-    def _add(self, record: Record) -> None:
+    def _add_all(self) -> Iterator[int]:
+        """Add the rows and the receipts one by one, and yield the approximate size of each."""
+        for record in self._records:
+            try:
+                with expecting_document():
+                    yield from self._add(record)
+            except Mismatch as error:
+                raise DecodeError(
+                    f"cannot restore the backup into a Raft group: the record {record.actor} cannot be read: {error}. "
+                    "Nothing was changed. Repair it on an OrbitNode with 'orbit-net state', and take a new backup"
+                ) from None
+
+    def _add(self, record: Record) -> Iterator[int]:
         name = record.actor
         if is_actor(name):
-            self._add_actor(name, parse_record(record.data))
+            stored = parse_record(record.data)
+            if stored["format"] == ARCHIVED:
+                stored = with_archive(stored, self._records.get(archive_of(name)))
+            yield from self._add_keys(name, stored)
+            yield self._add_actor(name, stored)
         elif name.startswith(SCHEMAS):
             self._rows[RECORD + name] = record.data.decode()
             self.schema_rows.append(RECORD + name)
+            yield len(record.data)
         # Archives and buckets are read with their actors. The other three serve only their store.
         elif not (name.startswith((ARCHIVES, BUCKETS)) or name in (IDENTITY, MARK, PROGRESS)):
             raise Mismatch("this release does not know its kind")
 
-    def _add_actor(self, actor: str, stored: dict[str, Any]) -> None:
-        if stored["format"] == ARCHIVED:
-            stored = with_archive(stored, self._records.get(archive_of(actor)))
-        for key, receipt in self._keys_of(actor, stored).items():
+    def _add_keys(self, actor: str, stored: Mapping[str, Any]) -> Iterator[int]:
+        for key, receipt in self._keys_of(actor, stored):
             name = key_name(actor, key)
-            self._receipts[name] = group_receipt(name, receipt)
+            converted = group_receipt(name, receipt)
+            self._receipts[name] = converted
             self.keys += 1
+            yield len(name) + len(converted.fingerprint) + len(converted.result)
+
+    def _add_actor(self, actor: str, stored: dict[str, Any]) -> int:
         reminders = read_reminders(stored)
         if stored["state"] is None and not reminders:  # a group keeps no tombstone
-            return
+            return 0
         self.actors += 1
-        self._rows[RECORD + actor] = write_unicode_json({name: stored[name] for name in stored if name not in FIELDS})
+        text = write_unicode_json({name: stored[name] for name in stored if name not in FIELDS})
+        self._rows[RECORD + actor] = text
         due = Document(reminders=reminders).due
         if due is not None:
             since = max(reminder.since or 0 for reminder in reminders.values())
             self._rows[due_row(due, actor)] = str(since)
             self._latest_since = max(self._latest_since, since)
+        return len(actor) + len(text)
 
-    def _keys_of(self, actor: str, stored: Mapping[str, Any]) -> dict[str, Receipt]:
-        """Return all keys of an actor. One that was used again after it had expired has its latest receipt."""
+    def _keys_of(self, actor: str, stored: Mapping[str, Any]) -> Iterator[tuple[str, Receipt]]:
+        """Yield each key of an actor once, with its latest receipt."""
         if "keys" not in stored:  # a record loses this table only once all keys have expired
-            return {}
-        evicted: dict[str, Receipt] = {}
-        for bucket in self._records.starting_with(buckets_of(actor)):
-            for key, receipt in read_bucket(bucket).items():
-                if key not in evicted or receipt.at > evicted[key].at:
-                    evicted[key] = receipt
-        return evicted | receipts_in("keys", stored["keys"])
+            return
+        own = receipts_in("keys", stored["keys"])
+        for key, receipt in _evicted(self._records.starting_with(buckets_of(actor))):
+            if key not in own:
+                yield key, receipt
+        yield from own.items()
+
+
+def _evicted(buckets: Iterable[Record]) -> Iterator[tuple[str, Receipt]]:
+    """Yield each key of an actor's buckets, which are in the order of their IDs, with its latest receipt.
+
+    A key that was used again after it had expired may be in several buckets. They all lie on one path of the trie.
+    """
+    path: dict[str, dict[str, Receipt]] = {}
+    for bucket in buckets:
+        for name in [name for name in path if not bucket.actor.startswith(name)]:
+            yield from path.pop(name).items()
+        receipts = read_bucket(bucket)
+        for above in path.values():
+            for key in above.keys() & receipts.keys():
+                above[key] = max(above[key], receipts.pop(key), key=lambda receipt: receipt.at)
+        path[bucket.actor] = receipts
+    for receipts in path.values():
+        yield from receipts.items()
