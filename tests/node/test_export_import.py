@@ -9,6 +9,7 @@ from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 
+import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 
@@ -19,6 +20,7 @@ from orbit_net.node import EmbeddedNode, NodeConfig, OrbitNode
 from orbit_net.status import Status
 from support.command_line import CommandLine
 from support.embedded_nodes import peers_named
+from support.imports import loaded_by
 from support.settle import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.once]
@@ -290,3 +292,11 @@ async def test_node_of_0_14_is_named_as_the_cause(cli, write, tmp_path, monkeypa
         assert f"{address} cannot load actors: that needs a node of orbit_net 0.15" in output
         with pytest.raises(RpcError, match=r"needs a node of orbit_net 0\.15"):
             await client.load(Item, [("x", Price())])
+
+
+async def test_import_loads_no_module_of_backups_or_of_raft(write, tmp_path):
+    async with serving("group", tmp_path) as address:
+        words = ["state", "import", "--plaintext", address, write(item("a"))]
+        loaded = await anyio.to_thread.run_sync(loaded_by, f"from orbit_net.cli import main; assert not main({words})")
+    unused = ("orbit_net._operations.backup", "orbit_net._transports.raft", "orbit_net._orbit_node.keyspace")
+    assert [name for name in loaded if name.startswith(unused)] == []

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from io import BufferedReader
 from tempfile import TemporaryFile
-from typing import IO, TYPE_CHECKING, Annotated, TextIO, cast
+from typing import IO, Annotated, TextIO, cast
 
 import anyio
 import typer
@@ -23,15 +23,13 @@ from orbit_net._actors.state.loads import Batch, Batcher, Loaded, Row
 from orbit_net._tools.cli.actors.export_file import BadFile, Line, as_text, read_lines
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
+from orbit_net._tools.cli.etcd.progress import Progress
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node.services import StateServiceStub
 from orbit_net.status import Status
-
-if TYPE_CHECKING:
-    from orbit_net._tools.cli.etcd.backup_files import Progress
 
 
 class Reminders(StrEnum):
@@ -93,12 +91,6 @@ def _opened(file: str) -> BufferedReader:
     if file == "-":
         return cast("BufferedReader", sys.stdin.buffer)
     return open(os.path.expanduser(file), "rb")
-
-
-def _progress(action: str) -> "Progress":
-    from orbit_net._tools.cli.etcd.backup_files import Progress  # noqa: PLC0415 - the other commands need no backups
-
-    return Progress(action)
 
 
 class _Spool:
@@ -171,7 +163,7 @@ class _Import:
                 raise BadFile(f"{where}: {bad.reason}")
             numbers.clear()
 
-        with _progress("checking") as progress:
+        with Progress("checking") as progress:
             for line in read_lines(source, self._name):
                 spool = self._spool_for(line)
                 if spool is None:
@@ -199,7 +191,7 @@ class _Import:
 
     async def _write(self, stub: StateServiceStub) -> None:
         done = 0
-        with _progress("importing") as progress:
+        with Progress("importing") as progress:
             for spool in (self._first, self._last):
                 for rows in spool.batches():
                     self._count(await send_batch(stub, self._rules._replace(rows=rows), None), rows)

@@ -1,20 +1,19 @@
-"""Options, file handling and progress output shared by the commands that write and read backups."""
+"""Options and file handling shared by the commands that write and read backups."""
 
 import glob
 import os
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, BinaryIO, Final, Self
+from typing import Annotated, BinaryIO, Final
 
 import typer
 
-from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._operations.backup.file import BackupFile, open_backup
 from orbit_net._orbit_node.node.backup.actor_records import count_actors
 from orbit_net._orbit_node.node.backup.content import Backup, read_any_backup
+from orbit_net._tools.cli.etcd.progress import Progress as Progress
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync
@@ -26,33 +25,6 @@ Bump = Annotated[
     int,
     typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision and the log index."),
 ]
-
-
-class Progress:
-    """A line on standard error that counts bytes or actors, if that is a terminal."""
-
-    def __init__(self, action: str) -> None:
-        self._action = printable(action)
-
-    def __enter__(self) -> Self:
-        self._show(self._action)
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        self._show("\n")
-
-    def update(self, size: int) -> None:
-        """Show the number of bytes so far."""
-        self._show(f"\r{self._action}: {size / 1e6:.1f} MB")
-
-    def count(self, done: int, total: int | None = None) -> None:
-        """Show the number of actors so far."""
-        of_total = "" if total is None else f" of {total}"
-        self._show(f"\r{self._action}: {done}{of_total} actors")
-
-    def _show(self, text: str) -> None:
-        if sys.stderr.isatty():
-            print(text, end="", file=sys.stderr, flush=True)
 
 
 @contextmanager

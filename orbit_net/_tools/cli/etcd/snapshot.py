@@ -25,7 +25,8 @@ from orbit_net._orbit_node.node.backup.to_group import to_group
 from orbit_net._orbit_node.node.store.backend import store_kind
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Bump, Progress, as_line, opened, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.backup_files import Bump, as_line, opened, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.progress import Progress
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.parameters import Json
