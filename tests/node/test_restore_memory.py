@@ -11,14 +11,18 @@ import pytest
 from orbit_net._actors.classes.records.receipts import receipts_in
 from orbit_net._actors.replicated.keys import key_name, read_key_name
 from orbit_net._actors.replicated.rows import RECORD, due_row
+from orbit_net._actors.state.store import Write
 from orbit_net._operations.backup.file import BackupWriter, open_backup
 from orbit_net._operations.backup.parts import snapshot_parts
 from orbit_net._orbit_node.durable.turns.overflow import buckets_of, find
 from orbit_net._orbit_node.homes.core import View
 from orbit_net._orbit_node.homes.encoding import view_to_proto
 from orbit_net._orbit_node.homes.record import Home
+from orbit_net._orbit_node.keyspace.core.commands import encode_request
 from orbit_net._orbit_node.node.backup.from_group import from_group
 from orbit_net._orbit_node.node.backup.record_file import record_file
+from orbit_net._orbit_node.stores.etcd import StateKeys
+from orbit_net._orbit_node.stores.identity import IDENTITY
 from orbit_net._rpc.codec.steps import drain
 from orbit_net._transports.common.idempotency import DEFAULT_TTL
 from orbit_net._transports.group.section import frames_of, read_section, section_with
@@ -26,6 +30,7 @@ from orbit_net._transports.group.tokens import TOKEN_ROW
 from orbit_net.cli import main
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId
+from orbit_net.proto.etcdserverpb import CompactionRequest, DeleteRangeRequest, PutRequest
 from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, EmbeddedSection, SnapshotHead, StatePart
 from orbit_net.raft import DurableStorage
 
@@ -69,7 +74,7 @@ def into_group(folder):
     return ["--name=a", "--voters=a", f"--data={folder}", f"--bump-revision={BUMP}"]
 
 
-def into_orbit_node(folder, more=""):
+def into_orbit_node(folder, more="raft = true"):
     file = folder.with_suffix(".toml")
     file.write_text(f'[node]\nname = "a"\ndata = "{folder.name}"\nlisten = "127.0.0.1:7300"\n{more}', "utf-8")
     return [f"--config={file}"]
@@ -131,11 +136,40 @@ def test_group_into_keyspace(tmp_path):
     }
 
 
-def orbit_backup(file, records):
+def orbit_backup(file, parts):
     node = NodeId("a")
     view = View(node, {node: Home(node, 0, 0)}, "", recorded=False, fresh=True, used=False)
-    parts = [StatePart(actors=ActorRecords(records=[ActorRecord(actor=name, data=data)])) for name, data in records]
     return write_backup(file, [*parts, StatePart(view=view_to_proto(view))])
+
+
+def parts_of(records):
+    return [StatePart(actors=ActorRecords(records=[ActorRecord(actor=name, data=data)])) for name, data in records]
+
+
+def keyspace_with(count):
+    """Return a key space with actors, some of them only in its history, and with the history of a deleted one."""
+    keyspace = Keyspace()
+    keys = StateKeys("/orbit", "default")
+    keyspace.apply(0, encode_request(keys.mark()))
+    for number in range(count + 1):
+        keyspace.apply(0, encode_request(keys.transaction([Write(f"Till/{number}", 0, 0, record().encode())])))
+        keyspace.apply(0, encode_request(PutRequest(key=keys.written, value=b"batch")))
+    keyspace.apply(0, encode_request(DeleteRangeRequest(key=keys.actors + b"Till/0")))
+    keyspace.apply(0, encode_request(CompactionRequest(revision=count)))
+    return keyspace
+
+
+@pytest.mark.parametrize("target", [into_keyspace, into_orbit_node, into_group])
+def test_keyspace_into_each_store(tmp_path, target, capsys):
+    def make_backup(count):
+        parts = snapshot_parts(SnapshotHead(keyspace=True), keyspace_with(count).snapshot_pieces())
+        return orbit_backup(tmp_path / "backup", parts)
+
+    folder = restore_both(tmp_path, make_backup, target)
+    assert f"actors {LARGE}," in capsys.readouterr().out
+    if target is not into_group:
+        kept = [pair for pair in pairs_in(folder) if not pair.key.endswith(IDENTITY.encode())]
+        assert kept == keyspace_with(LARGE).versions.range(b"", None)
 
 
 def keys_of_one_actor(count):
@@ -151,7 +185,7 @@ def test_keys_of_one_actor_into_orbit_node_and_back(tmp_path):
         with open_backup(of_group(count)) as file, record_file() as records:
             from_group(file.checksum, file.parts, records)
             check_all_keys_are_found(records, count)
-            return orbit_backup(tmp_path / "records", ((one.actor, one.data) for one in records))
+            return orbit_backup(tmp_path / "records", parts_of((one.actor, one.data) for one in records))
 
     for name in ("there", "back"):
         (tmp_path / name).mkdir()
@@ -181,7 +215,7 @@ def test_key_in_several_records_moves_once_with_its_latest_receipt(tmp_path):
     buckets = {"a": keys(own=1, above=5, below=1), "a0": keys(other=1), "a1": keys(above=2), "a1f": keys(below=7)}
     stored = {buckets_of("Till/0") + path: json.dumps({"format": 1, "keys": one}) for path, one in buckets.items()}
     stored["Till/0"] = record(keys=keys(own=9))
-    backup = orbit_backup(tmp_path / "backup", ((name, text.encode()) for name, text in stored.items()))
+    backup = orbit_backup(tmp_path / "backup", parts_of((name, text.encode()) for name, text in stored.items()))
     assert main(["snapshot", "restore", str(backup), *into_group(tmp_path / "a")]) == 0
     system, _ = snapshot_in(tmp_path / "a")
     times = {read_key_name(name)[1]: fields[1] - DEFAULT_TTL for name, fields in system.receipts.by_name.items()}

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._orbit_node.keyspace.core.execution import Execution
 from orbit_net._orbit_node.keyspace.core.keyspace import Keyspace
 from orbit_net._orbit_node.keyspace.core.leases import Leases
 from orbit_net._orbit_node.keyspace.core.mvcc import MvccStore
-from orbit_net._orbit_node.keyspace.core.snapshot import check_format, write_parts
+from orbit_net._orbit_node.keyspace.core.snapshot import check_format, read_parts, write_parts
 from orbit_net.errors import DecodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from orbit_net.proto.mvccpb import KeyValue
@@ -41,15 +43,18 @@ def with_checksum(pieces: Iterable[bytes]) -> Iterator[bytes]:
 def snapshot_with(keyspace: Keyspace, pairs: Iterable[KeyValue]) -> Iterator[bytes]:
     """Yield the snapshot that a key space would have with further ``pairs``, of which few are in memory at a time.
 
-    The pairs must have new keys, no lease, and a revision before the one at which the key space was compacted.
+    The pairs must have new keys, and a revision before the one at which the key space was compacted.
     """
     pieces = keyspace.snapshot_pieces()
-    yield next(pieces)  # the revisions
+    last = next(pieces)
+    for piece in pieces:
+        yield last
+        last = piece
     left = iter(pairs)
     while (page := _page_of(left, keyspace.versions.compacted)).size:
         _, *keys, _ = write_parts(page, Leases())  # without the revisions and the end
         yield from keys
-    yield from pieces
+    yield last  # the end
 
 
 def _page_of(pairs: Iterator[KeyValue], revision: int) -> MvccStore:
@@ -64,14 +69,58 @@ def _page_of(pairs: Iterator[KeyValue], revision: int) -> MvccStore:
     return page
 
 
+class PartialKeyspace(Keyspace):
+    """The key space in a snapshot, without the keys that are ``left_out``. Their versions go to ``take``, in order.
+
+    Its history has gaps, so it must be compacted before its own snapshot. Raises :class:`DecodeError`.
+    """
+
+    def __init__(
+        self, pieces: Iterator[bytes], left_out: Callable[[bytes], object], take: Callable[[KeyValue], None]
+    ) -> None:
+        super().__init__()
+        self.versions = _Sieve(left_out, take)
+        self._execution = Execution(self.versions, self.leases)
+        for _ in read_parts(pieces, self.versions, self.leases):
+            pass
+
+
+class _Sieve(MvccStore):
+    def __init__(self, left_out: Callable[[bytes], object], take: Callable[[KeyValue], None]) -> None:
+        super().__init__()
+        self._left_out = left_out
+        self._take = take
+
+    def load(self, pair: KeyValue) -> None:
+        if self._left_out(pair.key):
+            self._take(pair)
+        else:
+            super().load(pair)
+
+    def replay(self, pair: KeyValue) -> None:
+        if self._left_out(pair.key):
+            self._take(pair)
+        else:
+            super().replay(pair)
+
+
 def read_backup(path: Path) -> Keyspace:
     """Load an etcd-compatible key-value store from a snapshot file.
 
     Raises :class:`OSError`, or :class:`DecodeError` if the file is truncated, corrupt, of a newer format or was not
     written by this library. Snapshots made by etcd itself are not supported.
     """
-    size = path.stat().st_size - _CHECKSUM
     keyspace = Keyspace()
+    with open_snapshot(path) as pieces:
+        for _ in keyspace.restore_pieces(pieces):
+            pass
+    return keyspace
+
+
+@contextmanager
+def open_snapshot(path: Path) -> Iterator[Iterator[bytes]]:
+    """Verify a snapshot file, and give its pieces. Raises like :func:`read_backup`."""
+    size = path.stat().st_size - _CHECKSUM
     with path.open("rb") as file:
         try:
             check_format(file.read(_PAGE))  # before the checksum, which another format may compute differently
@@ -92,6 +141,4 @@ def read_backup(path: Path) -> Keyspace:
         if size < 0 or size % _PAGE or file.read() != digest.digest():
             raise DecodeError(f"{path} is truncated or corrupt: checksum mismatch")
         file.seek(0)
-        for _ in keyspace.restore_pieces(pieces()):
-            pass
-    return keyspace
+        yield pieces()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
@@ -12,7 +13,6 @@ import anyio
 from orbit_net._actors.state.store import Write, is_actor
 from orbit_net._orbit_node.etcd.client import end_of
 from orbit_net._orbit_node.keyspace.core.commands import encode_request
-from orbit_net._orbit_node.node.backup.record_file import RecordFile
 from orbit_net._orbit_node.node.store.backend import StoreKind, new_store, state_keys, store_kind
 from orbit_net._orbit_node.stores.backend import check_format
 from orbit_net._orbit_node.stores.copying import check_target, fill
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from orbit_net._actors.state.store import Record
     from orbit_net._orbit_node.node.backup.content import Backup
+    from orbit_net._orbit_node.node.backup.record_file import RecordFile
     from orbit_net._orbit_node.node.configuration.config import NodeConfig
     from orbit_net._orbit_node.stores.etcd import StateKeys
 
@@ -37,7 +38,7 @@ def count_actors(backup: Backup) -> int:
     """Return the number of durable actors in a backup."""
     if backup.actors is not None or backup.keyspace is None:
         return sum(is_actor(record.actor) for record in backup.actors or ())
-    return sum(bool(ANY_RECORD.search(pair.key)) for pair in backup.keyspace.versions.range(b"", None))
+    return sum(bool(ANY_RECORD.search(pair.key)) for pair in backup.pairs())
 
 
 class Prepared(NamedTuple):
@@ -46,12 +47,12 @@ class Prepared(NamedTuple):
     Attributes:
         backup: The backup to restore.
         write: Writes the actors to a store other than the key space, and returns the store's new identity.
-        pairs: What to add to the backup's key space, if that is the new store. It can be read once.
+        pairs: What to add to the backup's ``keyspace``. It can be read once.
     """
 
     backup: Backup
-    write: Callable[[], Identity | None] = lambda: None
-    pairs: Iterable[KeyValue] = ()
+    write: Callable[[], Identity | None]
+    pairs: Iterable[KeyValue]
 
 
 def prepare_actors(backup: Backup, config: NodeConfig) -> Prepared:
@@ -59,12 +60,13 @@ def prepare_actors(backup: Backup, config: NodeConfig) -> Prepared:
     keys = state_keys(config)
     records = from_keyspace(backup, keys) if backup.actors is None else backup.actors
     has_records = any(record.actor != IDENTITY for record in records)
+    pairs: Iterable[KeyValue] = () if backup.bulk is None else backup.bulk.starting_with()
     if store_kind(config) is StoreKind.KEYSPACE:
-        pairs: Iterable[KeyValue] = ()
         if backup.actors is not None:
             keyspace = _with_empty_store(backup.keyspace or Keyspace(), keys)
             backup = replace(backup, keyspace=keyspace, raft=backup.raft or SnapshotHead(keyspace=True))
-            pairs = _pairs(records, keys, keyspace.revision)
+            others = (pair for pair in pairs if not pair.key.startswith(keys.root))
+            pairs = chain(others, _pairs(records, keys, keyspace.revision))
         if has_records and backup.keyspace is not None:
             identity = Identity(sha256(backup.checksum).hexdigest()[:16])  # the same on every node
             stored = backup.keyspace.versions.get(keys.actors + IDENTITY.encode())
@@ -73,19 +75,32 @@ def prepare_actors(backup: Backup, config: NodeConfig) -> Prepared:
             return Prepared(backup, lambda: identity, pairs)
     elif has_records:
         anyio.run(_check, config, records)
-        return Prepared(backup, partial(anyio.run, _write, config, records))
-    return Prepared(backup)
+        return Prepared(backup, partial(anyio.run, _write, config, records), pairs)
+    return Prepared(backup, lambda: None, pairs)
 
 
-def from_keyspace(backup: Backup, keys: StateKeys) -> list[Record]:
+class KeyspaceRecords:
+    """The records under ``keys`` in a backup's key space."""
+
+    def __init__(self, backup: Backup, keys: StateKeys) -> None:
+        self._backup = backup
+        self._keys = keys
+
+    def get(self, actor: str) -> Record | None:
+        """Return the record with an ID, or None."""
+        pair = self._backup.pair(self._keys.actors + actor.encode())
+        return None if pair is None else self._keys.record(pair)
+
+    def __iter__(self) -> Iterator[Record]:
+        return map(self._keys.record, self._backup.pairs(self._keys.actors))
+
+
+def from_keyspace(backup: Backup, keys: StateKeys) -> KeyspaceRecords:
     """Return the records in a backup's key space. Raises :class:`ConfigurationError` and :class:`StorageError`."""
-    if backup.keyspace is None:
-        return []
-    versions = backup.keyspace.versions
-    if (mark := versions.get(keys.format)) is not None:
+    if (mark := backup.pair(keys.format)) is not None:
         check_format("the backup's state store", mark.value.decode(errors="replace"))
-    records = [keys.record(pair) for pair in versions.range(keys.actors, end_of(keys.actors))]
-    if not records and count_actors(backup):
+    records = KeyspaceRecords(backup, keys)
+    if not any(records) and count_actors(backup):
         raise ConfigurationError(
             f"the backup has durable actors, but none under {keys.root.decode()}: "
             "use the node.namespace and directory.prefix of the saved cluster"
@@ -110,8 +125,8 @@ def _pairs(records: Iterable[Record], keys: StateKeys, revision: int) -> Iterato
             yield KeyValue(key=put.key, value=put.value, create_revision=revision, mod_revision=revision, version=1)
 
 
-async def _check(config: NodeConfig, records: list[Record] | RecordFile) -> None:
-    by_actor = records if isinstance(records, RecordFile) else {record.actor: record for record in records}
+async def _check(config: NodeConfig, records: list[Record] | RecordFile | KeyspaceRecords) -> None:
+    by_actor = {record.actor: record for record in records} if isinstance(records, list) else records
 
     async def load(actor: str) -> Record | None:
         return by_actor.get(actor)

@@ -1,20 +1,24 @@
-"""Holds the records of a backup in a temporary file, so that the memory of a restore does not grow with them."""
+"""Holds the records or keys of a backup in a temporary file, so that a command's memory does not grow with them."""
 
 from __future__ import annotations
 
 from contextlib import closing, contextmanager
 from importlib.util import find_spec
+from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
-from orbit_net._actors.state.listing import LAST
 from orbit_net._actors.state.store import Record
 from orbit_net.errors import ConfigurationError, StorageError
+from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterable, Iterator
 
 _SELECT: Final = "SELECT id, 0, 0, data, due FROM records"
+_LAST: Final = "\U0010ffff"
+_ANY_BYTES: Final = "latin-1"
+"""Turns each key into an ID that sorts like it."""
 
 
 class RecordFile:
@@ -30,19 +34,47 @@ class RecordFile:
         rows = ((record.actor, record.data, record.due) for record in records)
         self._database.executemany("INSERT OR REPLACE INTO records VALUES (?, ?, ?)", rows)
 
+    def remove(self, actors: Iterable[str]) -> None:
+        """Remove the records with these IDs, if there are any."""
+        self._database.executemany("DELETE FROM records WHERE id = ?", zip(actors))
+
     def get(self, actor: str) -> Record | None:
         """Return the record with an ID, or None."""
         return next(self._select("WHERE id = ?", actor), None)
 
     def starting_with(self, prefix: str) -> Iterator[Record]:
         """Return the records whose IDs have a prefix, in order."""
-        return self._select("WHERE id >= ? AND id < ? ORDER BY id", prefix, prefix + LAST)
+        return self._select("WHERE id >= ? AND id < ? ORDER BY id", prefix, prefix + _LAST)
 
     def __iter__(self) -> Iterator[Record]:
         return self._select("ORDER BY id")
 
     def _select(self, clauses: str, *values: str) -> Iterator[Record]:
         return map(Record._make, self._database.execute(f"{_SELECT} {clauses}", values))
+
+
+class PairFile:
+    """The latest versions of the keys of a key space, which are kept in ``file``. Blocks."""
+
+    def __init__(self, file: RecordFile) -> None:
+        self._file = file
+
+    def add(self, *versions: KeyValue) -> None:
+        """Add versions, the oldest first. A tombstone removes its key."""
+        for exist, pairs in groupby(versions, key=lambda pair: pair.version > 0):
+            if exist:
+                self._file.extend(Record(pair.key.decode(_ANY_BYTES), 0, 0, bytes(pair)) for pair in pairs)
+            else:
+                self._file.remove(pair.key.decode(_ANY_BYTES) for pair in pairs)
+
+    def get(self, key: bytes) -> KeyValue | None:
+        """Return the pair with a key, or None."""
+        record = self._file.get(key.decode(_ANY_BYTES))
+        return None if record is None else KeyValue.parse(record.data)
+
+    def starting_with(self, prefix: bytes = b"") -> Iterator[KeyValue]:
+        """Return the pairs whose keys have a prefix, in order."""
+        return (KeyValue.parse(record.data) for record in self._file.starting_with(prefix.decode(_ANY_BYTES)))
 
 
 def has_sqlite() -> bool:
@@ -54,7 +86,7 @@ def has_sqlite() -> bool:
 def record_file() -> Iterator[RecordFile]:
     """Give an empty file. Raises :class:`ConfigurationError`, and :class:`StorageError` if it fails in the block."""
     if not has_sqlite():
-        raise ConfigurationError("a restore into the other kind of node needs a Python with the module sqlite3")
+        raise ConfigurationError("converting this backup needs a Python with the module sqlite3")
     import sqlite3  # noqa: PLC0415 - Python may be built without it
 
     try:
@@ -67,4 +99,4 @@ def record_file() -> Iterator[RecordFile]:
 
 def temporary_file_failed(error: Exception) -> StorageError:
     """Return the error for a temporary file that cannot be used."""
-    return StorageError(f"a temporary file of the restore failed: {error}. Set TMPDIR to a folder with more space")
+    return StorageError(f"a temporary file failed: {error}. Set TMPDIR to a folder with more space")

@@ -28,7 +28,7 @@ from orbit_net._orbit_node.durable.background.sweeper import PROGRESS
 from orbit_net._orbit_node.durable.turns.overflow import BUCKETS, buckets_of, read_bucket
 from orbit_net._orbit_node.node.backup.actor_records import from_keyspace
 from orbit_net._orbit_node.node.backup.content import collect_backup
-from orbit_net._orbit_node.node.backup.record_file import record_file, temporary_file_failed
+from orbit_net._orbit_node.node.backup.record_file import PairFile, record_file, temporary_file_failed
 from orbit_net._orbit_node.node.backup.unmovable import check_only_actors
 from orbit_net._orbit_node.stores.etcd import StateKeys
 from orbit_net._orbit_node.stores.identity import IDENTITY
@@ -61,7 +61,8 @@ def to_group(path: Path, file: BackupFile) -> Iterator[MovedActors]:
     """Give an open backup's actors. Raises :class:`ConfigurationError` if it has more, and :class:`DecodeError`."""
     with ExitStack() as stack:
         with record_file() as records:
-            _read(path, file, records)
+            with record_file() as bulk:
+                _read(path, file, records, PairFile(bulk))
             table = _Table(records)
             try:
                 snapshot = stack.enter_context(TemporaryFile())
@@ -73,23 +74,22 @@ def to_group(path: Path, file: BackupFile) -> Iterator[MovedActors]:
         yield MovedActors(file.checksum, iter(partial(snapshot.read, _PIECE), b""), table.schema_rows, summary)
 
 
-def _read(path: Path, file: BackupFile, records: RecordFile) -> None:
+def _read(path: Path, file: BackupFile, records: RecordFile, bulk: PairFile) -> None:
     """Add the records of a backup to ``records``, and refuse what cannot move."""
-    backup = collect_backup(path, file, records)
+    backup = collect_backup(path, file, records, bulk)
     system = backup.system
     machine = None
     if backup.snapshot:
         system, machine = drain(read_section(backup.snapshot))
-    pairs = [] if backup.keyspace is None else list(backup.keyspace.versions.range(b"", None))
     check_only_actors(
         "a Raft group",
         participants={actor.addressable_type for section in backup.sections for actor in section.states},
         has_machine=any(machine or ()),
         other_keys=len(system.receipts.by_name),
-        pairs=[pair.key.decode(errors="backslashreplace") for pair in pairs if not _is_of_the_nodes(pair)],
+        pairs=[pair.key.decode(errors="backslashreplace") for pair in backup.pairs() if not _is_of_the_nodes(pair)],
     )
     if backup.actors is None:
-        records.extend(_in_keyspace(backup, pairs))
+        records.extend(_in_keyspace(backup))
 
 
 def _is_of_the_nodes(pair: KeyValue) -> bool:
@@ -101,8 +101,8 @@ def _is_of_the_nodes(pair: KeyValue) -> bool:
     return _STORE_KEY.fullmatch(pair.key) is not None
 
 
-def _in_keyspace(backup: Backup, pairs: list[KeyValue]) -> list[Record]:
-    stores = {found.groups() for pair in pairs if (found := _STORE_KEY.fullmatch(pair.key))}
+def _in_keyspace(backup: Backup) -> Iterable[Record]:
+    stores = {found.groups() for pair in backup.pairs() if (found := _STORE_KEY.fullmatch(pair.key))}
     if len(stores) > 1:
         names = ", ".join(sorted(b"/".join(store).decode(errors="backslashreplace") for store in stores))
         raise ConfigurationError(f"cannot restore the backup into a Raft group: it has several state stores ({names})")

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import TYPE_CHECKING
 
 from orbit_net._actors.replicated.rows import RECORD
 from orbit_net._actors.state.store import Record
 from orbit_net._orbit_node.keyspace.core.snapshot import unframed
+from orbit_net._orbit_node.node.backup.record_file import PairFile, record_file
 from orbit_net._orbit_node.stores.backend import check_format
 from orbit_net._orbit_node.stores.etcd import StateKeys
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.group.section import PieceReader, read_frames
 from orbit_net._transports.transactions.replicated.rows import STATE
-from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -70,23 +69,19 @@ class BackupActors:
 
 def _of_keyspace(pieces: Iterator[bytes]) -> Iterator[Record]:
     """Yield the records of the store in a key space, whose snapshot also has their earlier versions."""
-    import sqlite3  # noqa: PLC0415 - some builds of Python lack it
-
-    # Without a name, the database is a temporary file.
-    with closing(sqlite3.connect("")) as latest:
-        latest.execute("CREATE TABLE pairs (key BLOB PRIMARY KEY, value BLOB)")
+    with record_file() as file:
+        latest = PairFile(file)
         for part in unframed(pieces):
-            pairs = ((pair.key, pair.value if pair.version else None) for pair in (*part.keys, *part.changes))
-            latest.executemany("INSERT OR REPLACE INTO pairs VALUES (?, ?)", pairs)
+            latest.add(*part.keys, *part.changes)
         keys: StateKeys | None = None
-        for key, value in latest.execute("SELECT key, value FROM pairs WHERE value IS NOT NULL ORDER BY key"):
-            if keys is None or not key.startswith(keys.actors):
-                found = StateKeys.of_record(key)
+        for pair in latest.starting_with():
+            if keys is None or not pair.key.startswith(keys.actors):
+                found = StateKeys.of_record(pair.key)
                 if found is None:
                     continue
                 if keys is not None:
                     raise CommandError("cannot export a key space with the state stores of several namespaces")
                 keys = found
-                for (mark,) in latest.execute("SELECT value FROM pairs WHERE key = ?", [keys.format]):
-                    check_format("the backup's state store", (mark or b"").decode(errors="replace"))
-            yield keys.record(KeyValue(key=key, value=value))
+                if (mark := latest.get(keys.format)) is not None:
+                    check_format("the backup's state store", mark.value.decode(errors="replace"))
+            yield keys.record(pair)

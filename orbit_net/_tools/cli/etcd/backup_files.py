@@ -112,8 +112,8 @@ def summary(backup: Backup | EmbeddedBackup) -> dict[str, int]:
         return backup.summary()
     known: dict[str, int] = {}
     if (keyspace := backup.keyspace) is not None:
-        keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)
-        known |= {"revision": keyspace.revision, "keys": keys, "leases": leases}
+        keys = sum(1 for _ in backup.pairs())
+        known |= {"revision": keyspace.revision, "keys": keys, "leases": len(keyspace.leases.seconds)}
     if backup.sections:
         known |= {"shards": len(backup.shards), "states": sum(len(section.states) for section in backup.sections)}
     if actors := count_actors(backup):

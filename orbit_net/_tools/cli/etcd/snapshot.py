@@ -17,7 +17,7 @@ from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors
 from orbit_net._orbit_node.node.backup.content import collect_backup
 from orbit_net._orbit_node.node.backup.from_group import from_group
 from orbit_net._orbit_node.node.backup.group_outline import collect_embedded
-from orbit_net._orbit_node.node.backup.record_file import has_sqlite, record_file
+from orbit_net._orbit_node.node.backup.record_file import PairFile, has_sqlite, record_file
 from orbit_net._orbit_node.node.backup.recovery import BUMP
 from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
 from orbit_net._orbit_node.node.backup.revisions import with_bumped_revision
@@ -194,8 +194,11 @@ def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: boo
             node = _configured(config, is_of_embedded=source.is_of_embedded)
             if source.parts is not None and source.is_of_embedded:
                 backup = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
+            elif has_sqlite():
+                bulk = PairFile(stack.enter_context(record_file()))
+                backup = collect_backup(file, source, stack.enter_context(record_file()), bulk)
             else:
-                backup = collect_backup(file, source, stack.enter_context(record_file()) if has_sqlite() else [])
+                backup = collect_backup(file, source, [])
         with Progress(f"writing {node.folder}"):
             states = restore_folder(backup, node, bump=bump)
         known = summary(backup) | {"states": states}
