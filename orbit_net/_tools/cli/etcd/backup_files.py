@@ -1,22 +1,19 @@
-"""Options, file handling and progress output shared by the commands that write and read backups."""
+"""Options and file handling shared by the commands that write and read backups."""
 
 import glob
 import os
-import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, BinaryIO, Final, Self
+from typing import Annotated, BinaryIO, Final
 
 import typer
 
-from orbit_net._actors.replicated.rows import RECORD
-from orbit_net._actors.state.store import is_actor
-from orbit_net._base.log.escape import printable
 from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._operations.backup.file import BackupFile, open_backup
 from orbit_net._orbit_node.node.backup.actor_records import count_actors
 from orbit_net._orbit_node.node.backup.content import Backup, read_any_backup
+from orbit_net._tools.cli.etcd.progress import Progress as Progress
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync
@@ -28,33 +25,6 @@ Bump = Annotated[
     int,
     typer.Option(min=1, max=10**15, metavar="N", help="Add so much to the revision and the log index."),
 ]
-
-
-class Progress:
-    """A line on standard error that counts bytes or actors, if that is a terminal."""
-
-    def __init__(self, action: str) -> None:
-        self._action = printable(action)
-
-    def __enter__(self) -> Self:
-        self._show(self._action)
-        return self
-
-    def __exit__(self, *details: object) -> None:
-        self._show("\n")
-
-    def update(self, size: int) -> None:
-        """Show the number of bytes so far."""
-        self._show(f"\r{self._action}: {size / 1e6:.1f} MB")
-
-    def count(self, done: int, total: int | None = None) -> None:
-        """Show the number of actors so far."""
-        of_total = "" if total is None else f" of {total}"
-        self._show(f"\r{self._action}: {done}{of_total} actors")
-
-    def _show(self, text: str) -> None:
-        if sys.stderr.isatty():
-            print(text, end="", file=sys.stderr, flush=True)
 
 
 @contextmanager
@@ -113,10 +83,10 @@ def read_file(file: Path) -> Backup | EmbeddedBackup:
 
 
 @contextmanager
-def opened(file: Path) -> Iterator[BackupFile]:
-    """Verify a backup, and give its parts as they are read. Raises like :func:`read_file`."""
-    with _reading(file) as progress, open_backup(file, progress.update) as source:
-        yield source
+def opened(file: Path, stack: ExitStack) -> Iterator[BackupFile]:
+    """Verify a backup, and give its parts as they are read. ``stack`` closes it. Raises like :func:`read_file`."""
+    with _reading(file) as progress:
+        yield stack.enter_context(open_backup(file, progress.update))
 
 
 @contextmanager
@@ -139,14 +109,11 @@ def read_shards(file: Path) -> Backup:
 def summary(backup: Backup | EmbeddedBackup) -> dict[str, int]:
     """Return the figures of a backup."""
     if isinstance(backup, EmbeddedBackup):
-        figures = backup.summary()
-        if actors := sum(row.startswith(RECORD) and is_actor(row.removeprefix(RECORD)) for row in backup.system.table):
-            figures["replicated_states"] += actors
-        return figures
+        return backup.summary()
     known: dict[str, int] = {}
     if (keyspace := backup.keyspace) is not None:
-        keys, leases = keyspace.versions.count(b"", None), len(keyspace.leases.seconds)
-        known |= {"revision": keyspace.revision, "keys": keys, "leases": leases}
+        keys = sum(1 for _ in backup.pairs())
+        known |= {"revision": keyspace.revision, "keys": keys, "leases": len(keyspace.leases.seconds)}
     if backup.sections:
         known |= {"shards": len(backup.shards), "states": sum(len(section.states) for section in backup.sections)}
     if actors := count_actors(backup):
