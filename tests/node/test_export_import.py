@@ -294,9 +294,10 @@ async def test_node_of_0_14_is_named_as_the_cause(cli, write, tmp_path, monkeypa
             await client.load(Item, [("x", Price())])
 
 
-async def test_import_loads_no_module_of_backups_or_of_raft(write, tmp_path):
+async def test_import_loads_no_module_of_backups_raft_or_schemas(write, tmp_path):
     async with serving("group", tmp_path) as address:
         words = ["state", "import", "--plaintext", address, write(item("a"))]
         loaded = await anyio.to_thread.run_sync(loaded_by, f"from orbit_net.cli import main; assert not main({words})")
     unused = ("orbit_net._operations.backup", "orbit_net._transports.raft", "orbit_net._orbit_node.keyspace")
+    unused += ("orbit_net._orbit_node.node", "orbit_net._tools.cli.schema", "orbit_net._actors.classes.schema")
     assert [name for name in loaded if name.startswith(unused)] == []

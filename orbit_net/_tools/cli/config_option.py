@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE
+from orbit_net._base.switches import FILE_VARIABLE
 
 ConfigFile = Annotated[
     Path | None, typer.Option(metavar="FILE", envvar=FILE_VARIABLE, help="The configuration of the node, in TOML.")

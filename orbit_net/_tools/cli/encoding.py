@@ -54,3 +54,8 @@ def readable(dump: Callable[[bool], str]) -> str:
     """Return what ``dump(ensure_ascii)`` gives: in ASCII if it has control characters."""
     text = dump(False)
     return text if printable(text, "\n") == text else dump(True)
+
+
+def names_input(data: str) -> bool:
+    """Return whether an argument names a file or standard input instead of being the text itself."""
+    return data == "-" or data.startswith("@")

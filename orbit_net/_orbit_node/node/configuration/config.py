@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from orbit_net._base.public import set_module
 from orbit_net._base.read_only import ReadOnlyDict
+from orbit_net._base.switches import FILE_VARIABLE
 from orbit_net._base.validation import instance, invalid_argument
 from orbit_net._orbit_node.node.configuration.errors import ConfigIssue, ConfigValidationError
 from orbit_net._orbit_node.node.configuration.keys import KEYS, NODE_RAFT, PEERS, SECTIONS
@@ -21,7 +22,7 @@ from orbit_net._orbit_node.node.configuration.sections import (
     StateSettings,
     TelemetrySettings,
 )
-from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, read_settings
+from orbit_net._orbit_node.node.configuration.sources import read_settings
 from orbit_net._orbit_node.node.configuration.unused import unsafe_keys, unused_keys, warn
 from orbit_net._orbit_node.settings import ActorSettings
 from orbit_net._rpc.transport.sockets.address import TcpAddress

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_net._base.switches import SWITCHES
+from orbit_net._base.switches import FILE_VARIABLE, SWITCHES
 from orbit_net._base.validation import shown
 from orbit_net._orbit_node.node.configuration.errors import ConfigIssue, ConfigValidationError
 from orbit_net._orbit_node.node.configuration.keys import KEYS, PEERS, PREFIX, REQUIRED, SECTIONS, nearest
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("orbit_net.node")
 
-FILE_VARIABLE: Final = f"{PREFIX}CONFIG"
 """The variable that names the file."""
 PROGRAM: Final = "the program"
 DEFAULT: Final = "default"

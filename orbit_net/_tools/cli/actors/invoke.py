@@ -13,10 +13,10 @@ from orbit_net._base.strict_json import read_json
 from orbit_net._base.validation import shown
 from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOption, reference_in
 from orbit_net._tools.cli.connection import ConnectionOptions, connect, open_channel
-from orbit_net._tools.cli.encoding import argument_text, readable
+from orbit_net._tools.cli.encoding import argument_text, names_input, readable
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json, Target
-from orbit_net._tools.cli.schema.requests import names_input, open_input
+from orbit_net._tools.cli.schema.requests import open_input
 from orbit_net.errors import ConfigurationError, ConnectionLost, RpcError
 from orbit_net.model import (
     Content,

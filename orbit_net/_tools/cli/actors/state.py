@@ -134,9 +134,11 @@ def _accept_in_store(config: Path | None, actor_type: str, code: str) -> str:
 
 
 def _accept_in_file(file: Path, actor_type: str, code: str) -> str:
-    schemas = state_schemas.read_file(file)
+    from orbit_net._tools.cli.actors.state_comparison import read_file, write_file  # noqa: PLC0415 - slow to import
+
+    schemas = read_file(file)
     if actor_type not in schemas.types:
         raise CommandError(f"{file} has no schema of {actor_type}")
     schemas.types[actor_type] = schemas.types[actor_type].approving(code)
-    state_schemas.write_file(file, schemas)
+    write_file(file, schemas)
     return str(file)

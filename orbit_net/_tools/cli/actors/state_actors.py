@@ -70,11 +70,10 @@ from orbit_net._tools.cli.actors.actor_name import ActorName, KeyType, KeyTypeOp
 from orbit_net._tools.cli.actors.state_errors import NO_STATES
 from orbit_net._tools.cli.actors.state_omissions import lost_fields, values_at_risk
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.encoding import argument_text, readable
+from orbit_net._tools.cli.encoding import argument_text, names_input, readable
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import CommandError, print_lines
 from orbit_net._tools.cli.parameters import Json
-from orbit_net._tools.cli.schema.requests import names_input
 from orbit_net.errors import RpcError
 from orbit_net.proto.orbit.node import (
     GetStateRequest,

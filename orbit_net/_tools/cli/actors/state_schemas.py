@@ -16,24 +16,15 @@ not JSON, leaves a renamed field under its old name, or sets a key that the clas
 """
 
 import json as json_format
-import os
 import sys
-from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Final
 
 import anyio
 import typer
 
-from orbit_net._actors.classes.definition import ActorDefinition
-from orbit_net._actors.classes.schema.deployment import Check, Deployed
-from orbit_net._actors.classes.schema.file import Schemas, read_schemas, with_current, write_schemas
-from orbit_net._actors.classes.schema.history import History
-from orbit_net._actors.classes.schema.schemas import interface_of, schema_of
 from orbit_net._base.log.escape import printable
 from orbit_net._tools.cli.actors.state_errors import NO_STATES
-from orbit_net._tools.cli.actors.state_survey import check_cluster
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.encoding import argument_text
@@ -77,14 +68,15 @@ def check(
         orbit-net state check bank:ACTORS --plaintext localhost:50051
     """
     from orbit_net._tools.cli.actors.state_classes import definitions_of  # noqa: PLC0415 - it imports OrbitNode
+    from orbit_net._tools.cli.actors.state_comparison import check_file, check_target  # noqa: PLC0415
 
     if bool(target) == (file is not None) or (write and file is None):
         raise CommandError("give either a TARGET, or --file with or without --write", 2)
     definitions = definitions_of(application, config)
     if file is None:
-        found = anyio.run(_check_cluster, target, connection, definitions)
+        found = anyio.run(check_target, target, connection, definitions)
     else:
-        found = _check_file(file, definitions, write=write, strict=strict)
+        found = check_file(file, definitions, write=write, strict=strict)
     errors, warnings = ([one for lines in part.values() for one in lines] for part in (found.errors, found.warnings))
     types, at_fault = sorted(name for name, one in definitions.items() if one.stateful), found.at_fault(strict=strict)
     if json:
@@ -96,69 +88,6 @@ def check(
         lines.append(f"{verdict} with {file or target}: {', '.join(at_fault or types)}")
         print("\n".join(map(printable, lines)))
     return int(bool(at_fault))
-
-
-async def _check_cluster(
-    target: str, connection: ConnectionOptions, definitions: Mapping[str, ActorDefinition]
-) -> Check:
-    try:
-        async with any_member(target, connection) as channel:
-            return await check_cluster(StateServiceStub(channel, **connection.for_calls()), definitions)
-    except CommandError as error:
-        raise CommandError(str(error), 2) from error
-    except RpcError as error:
-        if error.status is Status.UNIMPLEMENTED:
-            raise CommandError(f"{target} {NO_STATES}", 2) from error
-        raise
-
-
-def _check_file(file: Path, definitions: Mapping[str, ActorDefinition], *, write: bool, strict: bool) -> Check:
-    types, interfaces = Schemas({}, {}) if write and not file.exists() else read_file(file)
-    deployed = {name: Deployed(types.get(name, History()), interfaces.get(name)) for name in {*types, *interfaces}}
-    found = Check(definitions, deployed, f"--file {file}")
-    updated = Schemas(dict(types), {name: one for name, one in interfaces.items() if name in types})
-    outdated = []
-    for name, definition in sorted(definitions.items()):
-        interface = updated.interfaces[name] = interface_of(definition)
-        if definition.stateful:
-            schema = schema_of(definition)
-            updated.types[name] = with_current(found.histories[name], schema)
-        old, new = types.get(name, History()), updated.types.get(name, History())
-        # A file of 0.4.0 gains interfaces and steps with its next change, so that an upgrade fails no build.
-        is_extended = (interfaces.get(name), old.steps) != (interface, new.steps) and bool(interfaces or strict)
-        if is_extended or replace(new, steps=old.steps) != old:
-            outdated.append(name)
-    if write and not found.at_fault(strict=strict) and (outdated or interfaces.keys() - updated.interfaces.keys()):
-        write_file(file, updated)
-    elif outdated and not write and not found.at_fault(strict=False):
-        for name in outdated:
-            text = f"{file} is out of date for {name}, so later changes may go unnoticed; update it with --write"
-            found.warnings[name].append(text)
-    return found
-
-
-def read_file(file: Path) -> Schemas:
-    """Return the content of a schema file. Raises :class:`CommandError`."""
-    try:
-        return read_schemas(file.read_bytes())
-    except FileNotFoundError:
-        raise CommandError(f"{file} does not exist; create it with 'state check --write'", 2) from None
-    except OSError as error:
-        raise CommandError(f"cannot read {file}: {error.strerror}", 2) from None
-    except ValueError as error:
-        raise CommandError(f"cannot read {file}: {error}", 2) from None
-
-
-def write_file(file: Path, schemas: Schemas) -> None:
-    """Replace a schema file atomically. Raises :class:`CommandError`."""
-    real = file.resolve()
-    temporary = real.with_name(f".{real.name}.{os.getpid()}")
-    try:
-        temporary.write_bytes(write_schemas(schemas).encode())
-        temporary.replace(real)
-    except OSError as error:
-        temporary.unlink(missing_ok=True)
-        raise CommandError(f"cannot write {file}: {error.strerror}", 2) from None
 
 
 def migrate(

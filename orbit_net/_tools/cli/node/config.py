@@ -12,10 +12,10 @@ from typing import Annotated, Any
 
 import typer
 
-from orbit_net._base.switches import check_load_control
+from orbit_net._base.switches import FILE_VARIABLE, check_load_control
 from orbit_net._orbit_node.node.configuration.keys import KEYS, PEERS, Key
 from orbit_net._orbit_node.node.configuration.kinds import FilePath
-from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, Setting, Settings, read_settings
+from orbit_net._orbit_node.node.configuration.sources import Setting, Settings, read_settings
 from orbit_net._orbit_node.node.configuration.unused import unused_keys, unused_settings
 from orbit_net._tools.cli.parameters import Json
 from orbit_net._transports.common.auth.cluster_security import check_uses_ca

@@ -10,8 +10,9 @@ from difflib import get_close_matches
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from orbit_net._base.switches import FILE_VARIABLE
 from orbit_net._orbit_node.node.configuration.keys import KEYS, PREFIX, REQUIRED
-from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, read_settings
+from orbit_net._orbit_node.node.configuration.sources import read_settings
 from orbit_net._orbit_node.node.configuration.unused import SECURITY_KEYS, changed_keys, unused_keys, warn
 from orbit_net.errors import ConfigurationError
 

@@ -15,8 +15,9 @@ import anyio
 import typer
 
 from orbit_net._base.extras import install_command
+from orbit_net._base.switches import FILE_VARIABLE
 from orbit_net._orbit_node.node.configuration.keys import KEYS, REQUIRED
-from orbit_net._orbit_node.node.configuration.sources import FILE_VARIABLE, read_settings
+from orbit_net._orbit_node.node.configuration.sources import read_settings
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._tools.cli.node.application import call_factory, find_application, is_lifespan, new_node
 from orbit_net._tools.cli.node.demands import check_node

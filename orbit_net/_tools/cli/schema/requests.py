@@ -11,7 +11,7 @@ import anyio
 
 from orbit_net._base.aio.backend import loop_caller
 from orbit_net._base.system import WINDOWS
-from orbit_net._tools.cli.encoding import argument_text
+from orbit_net._tools.cli.encoding import argument_text, names_input
 from orbit_net._tools.cli.failure import CommandError
 
 if TYPE_CHECKING:
@@ -43,11 +43,6 @@ async def requests_in(data: str | None, kind: Any, form: MessageFormat) -> Async
             yield await form.read(document, kind)
     for document in documents.feed("", is_last=True):
         yield await form.read(document, kind)
-
-
-def names_input(data: str) -> bool:
-    """Return whether an argument names a file or standard input instead of being the text itself."""
-    return data == "-" or data.startswith("@")
 
 
 def open_input(data: str) -> InputText:
