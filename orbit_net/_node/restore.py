@@ -53,7 +53,7 @@ def restore_embedded(backup: EmbeddedBackup, node: NodeId, folder: DataFolder, *
     _write_votes(backup, node, folder.transactions / "votes", bump)
     if backup.raft is not None and str(node) in backup.raft.voters:
         data: Iterable[bytes] = backup.snapshot
-        if TOKEN_ROW in backup.system.table:  # without locks, that spares a second copy of the table
+        if TOKEN_ROW in backup.system.table:  # without locks, that spares a second read of the table
             data = with_bumped_token(data, bump)
         _write_raft(backup.checksum, backup.raft, data, node, folder.raft, bump)
         record_classes(folder, _classes_in(backup.system.table))

@@ -374,6 +374,8 @@ def move(operator):
         while balances()["ann"] < expected["ann"] and time.monotonic() < deadline:
             time.sleep(0.2)
         assert pay() == results
+        with pytest.raises(RuntimeError, match="only authenticated callers"):
+            operator.run("env -u ORBIT_NET_SECURITY_SECRETS orbit-net invoke --plaintext 10.0.0.1:7300 Wallet/ann read")
         assert (balances(), monthly(), stored()) == (expected, schedules, actors)
 
 

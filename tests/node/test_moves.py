@@ -411,3 +411,28 @@ async def test_no_node_starts_on_an_interrupted_restore(moves, monkeypatch):
             patch.setattr(group_restore, step, fail)
             assert (await moves.restore_voter(moves.root, step, step))[0] == 1
         await check_refused(moves.root / step)
+
+
+SECRET = '[security]\nsecrets = ["only for this test, and long enough"]\n'
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_refused"),
+    [
+        (SECRET, True),
+        ('listen = "192.0.2.1:7300"\n', True),
+        ('listen = "192.0.2.1:7300"\ninsecure = true\n', False),
+        ("anonymous = true\n" + SECRET, False),
+        ("anonymous = false\n" + SECRET, False),
+    ],
+)
+async def test_move_to_a_secured_node_needs_a_choice_about_anonymous_clients(moves, tmp_path, settings, is_refused):
+    async with moves.group() as group:
+        await add_once(group, "kept", "k1")
+        await add_once(group, "closed", "k2")
+        await group.actor(Till, "closed").close()
+    file = tmp_path / "x.toml"
+    file.write_text(f'[node]\nname = "x"\ndata = "x"\n{settings}', "utf-8")
+    status, output = await moves.restore("--config", file)
+    assert (status != 0, "anonymous = false" in output, not (tmp_path / "x").exists()) == (is_refused,) * 3
+    assert is_refused or ": actors 1, idempotency_keys 2\n" in output

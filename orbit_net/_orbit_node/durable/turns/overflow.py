@@ -40,13 +40,14 @@ _ATTEMPTS: Final = 4
 """Writes of one bucket that may meet a sweep, or an earlier activation's late write."""
 
 
-def _hash(text: str) -> str:
+def path_of(text: str) -> str:
+    """Return the digits that place an actor among the buckets' IDs, or a key in its actor's trie."""
     return blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
 
 
 def buckets_of(actor: str) -> str:
     """Return the start of the IDs of an actor's buckets."""
-    return f"{BUCKETS}{_hash(actor)}/"
+    return f"{BUCKETS}{path_of(actor)}/"
 
 
 def _bucket(actor: str, path: str) -> str:
@@ -56,7 +57,7 @@ def _bucket(actor: str, path: str) -> str:
 def _by_path(receipts: Mapping[str, Receipt], depth: int) -> dict[str, dict[str, Receipt]]:
     by_path: dict[str, dict[str, Receipt]] = {}
     for key, receipt in receipts.items():
-        by_path.setdefault(_hash(key)[:depth], {})[key] = receipt
+        by_path.setdefault(path_of(key)[:depth], {})[key] = receipt
     return by_path
 
 
@@ -82,7 +83,7 @@ def _data(receipts: Mapping[str, Receipt]) -> bytes:
 
 async def find(store: StateStore, actor: str, key: str, now: int) -> Receipt | None:
     """Return the receipt of an evicted key, or None. Raises :class:`Mismatch`, and the errors of the store."""
-    digits = _hash(key)
+    digits = path_of(key)
     for depth in range(1, len(digits) + 1):
         record = await store.load(_bucket(actor, digits[:depth]))
         if record is None:

@@ -8,8 +8,8 @@ The result depends only on the file. Each node is restored separately, and compa
 
 from __future__ import annotations
 
-from itertools import chain, count, groupby, islice
-from typing import TYPE_CHECKING, Final
+from itertools import chain, groupby, islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from orbit_net._actors.classes.records.clock_mark import mark_record
 from orbit_net._actors.classes.records.document import Document
@@ -17,10 +17,10 @@ from orbit_net._actors.classes.records.receipts import Receipt, Receipts, Table
 from orbit_net._actors.replicated.keys import read_key_name, record_receipt
 from orbit_net._actors.replicated.rows import CLOCK, RECORD
 from orbit_net._actors.replicated.store import record_in
-from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_STATE, Record
+from orbit_net._actors.state.store import MAX_COMMIT_BYTES, MAX_STATE, Record, is_actor
 from orbit_net._base.strict_json import read_own_json, write_json
 from orbit_net._operations.backup.embedded import GroupParts
-from orbit_net._orbit_node.durable.turns.overflow import buckets_of, new_buckets, read_bucket
+from orbit_net._orbit_node.durable.turns.overflow import new_buckets, path_of, read_bucket
 from orbit_net._orbit_node.node.backup.content import Backup
 from orbit_net._orbit_node.node.backup.record_file import record_file
 from orbit_net._orbit_node.node.backup.unmovable import check_only_actors
@@ -30,7 +30,7 @@ from orbit_net._transports.group.receipts import Receipt as GroupReceipt
 from orbit_net._transports.transactions.replicated.rows import STATE, type_of_state
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
     from orbit_net._orbit_node.node.backup.record_file import RecordFile
     from orbit_net.proto.orbit.node import StatePart
@@ -44,7 +44,14 @@ _CHUNK: Final = 500
 _END_OF_TIME: Final = 10**18
 
 
-def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile) -> Backup:
+class Converted(NamedTuple):
+    """A group's backup as one of ``OrbitNode`` instances. ``summary`` counts what the group had."""
+
+    backup: Backup
+    summary: Mapping[str, int]
+
+
+def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile) -> Converted:
     """Return the backup of ``OrbitNode`` instances for the parts of a group's. Its actors are added to ``records``.
 
     Raises :class:`ConfigurationError` if the group has more than actors, and :class:`DecodeError`.
@@ -54,16 +61,18 @@ def from_group(checksum: bytes, parts: Iterable[StatePart], records: RecordFile)
         content.read(parts)
         for actor, receipts in content.receipts():
             records.extend(_with_keys(actor, records.get(actor), receipts, older))
-    return Backup(checksum, actors=records, unsharded=True)
+    summary = {"actors": content.actors, "idempotency_keys": content.keys}
+    return Converted(Backup(checksum, actors=records, unsharded=True), summary)
 
 
 class _Content:
     """Sorts a group's rows into ``records``, and the receipts of its actors into ``keys``."""
 
     def __init__(self, records: RecordFile, keys: RecordFile) -> None:
+        self.actors = 0
+        self.keys = 0
         self._records = records
         self._keys = keys
-        self._numbers = count()
         self._lag = 0
         self._participants: set[str] = set()
         self._other_keys = 0
@@ -87,6 +96,7 @@ class _Content:
         for row, text in rows:
             if row.startswith(RECORD):
                 found.append(record_in(row, text))
+                self.actors += is_actor(row.removeprefix(RECORD))
             elif row == CLOCK:
                 found.append(mark_record(int(text)))
             elif row == LAG_ROW:
@@ -103,7 +113,8 @@ class _Content:
         data = write_json([key, fingerprint, expires, index, result], may_be_deep=False).encode()
         # The space sorts before each character of an ID, so an actor's keys are adjacent.
         age = _END_OF_TIME - int(expires)
-        self._keys.extend([Record(f"{actor} {age:019} {next(self._numbers)}", 0, 0, data)])
+        self._keys.extend([Record(f"{actor} {age:019} {self.keys}", 0, 0, data)])
+        self.keys += 1
 
     def receipts(self) -> Iterator[tuple[str, Iterator[tuple[str, Receipt]]]]:
         """Yield each actor that has keys, with those and their receipts, the newest first."""
@@ -137,7 +148,7 @@ def _by_hash(actor: str, receipts: Iterable[tuple[str, Receipt]], file: RecordFi
     """Yield an actor's keys in the order of their paths in the trie of buckets."""
     for key, receipt in receipts:
         data = write_json([key, *receipt], may_be_deep=False).encode()
-        file.extend([Record(f"{actor} {buckets_of(key)}", 0, 0, data)])  # keys and actors have the same hash function
+        file.extend([Record(f"{actor} {path_of(key)}", 0, 0, data)])
     for record in file.starting_with(f"{actor} "):
         key, *fields = read_own_json(record.data.decode())
         yield key, Receipt(*fields)

@@ -12,9 +12,10 @@ import typer
 from orbit_net._operations.backup.file import BackupWriter
 from orbit_net._orbit_node.homes.core import names
 from orbit_net._tools.cli.connection import ConnectionOptions
-from orbit_net._tools.cli.etcd.backup_files import Progress, as_line, read_file, replacing, summary
+from orbit_net._tools.cli.etcd.backup_files import as_line, read_file, replacing, summary
 from orbit_net._tools.cli.etcd.embedded_backup import embedded_requests
 from orbit_net._tools.cli.etcd.homes import ask_homes, response_of, survey
+from orbit_net._tools.cli.etcd.progress import Progress
 from orbit_net._tools.cli.etcd.session import ClusterTarget, any_member
 from orbit_net._tools.cli.failure import RPC_STATUS, CommandError
 from orbit_net._tools.cli.parameters import Json

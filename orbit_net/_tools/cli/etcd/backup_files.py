@@ -13,7 +13,7 @@ from orbit_net._operations.backup.embedded import EmbeddedBackup
 from orbit_net._operations.backup.file import BackupFile, open_backup
 from orbit_net._orbit_node.node.backup.actor_records import count_actors
 from orbit_net._orbit_node.node.backup.content import Backup, read_any_backup
-from orbit_net._tools.cli.etcd.progress import Progress as Progress
+from orbit_net._tools.cli.etcd.progress import Progress
 from orbit_net._tools.cli.failure import CommandError
 from orbit_net._transports.common.wal import LocalFiles
 from orbit_net._transports.common.wal.files import full_sync

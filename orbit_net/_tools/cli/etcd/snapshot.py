@@ -11,6 +11,7 @@ import anyio
 import typer
 
 from orbit_net._base.log.escape import printable
+from orbit_net._node.access import requires_certificates
 from orbit_net._node.folder import DataFolder
 from orbit_net._node.restore import restore_embedded, restore_voter
 from orbit_net._operations.backup.embedded import EmbeddedBackup, MovedActors
@@ -23,6 +24,7 @@ from orbit_net._orbit_node.node.backup.recovery import restore as restore_folder
 from orbit_net._orbit_node.node.backup.revisions import with_bumped_revision
 from orbit_net._orbit_node.node.backup.to_group import to_group
 from orbit_net._orbit_node.node.store.backend import store_kind
+from orbit_net._rpc.server.exposure import is_local
 from orbit_net._tools.cli.config_option import ConfigFile
 from orbit_net._tools.cli.connection import ConnectionOptions
 from orbit_net._tools.cli.etcd.backup_files import Bump, as_line, opened, read_file, replacing, summary
@@ -188,12 +190,31 @@ def _configured(config: Path | None, *, is_of_embedded: bool) -> NodeConfig:
         ) from error
 
 
+def _check_clients(config: NodeConfig) -> None:
+    """Refuse a move to a node that would admit the anonymous clients that a secured group rejects, unless by choice."""
+    security = config.security
+    if config.node.anonymous is not None:
+        return
+    if security is not None:
+        is_open = not requires_certificates(security)
+    else:  # beyond loopback, it starts only once the environment or the program gives it security
+        is_open = not (config.node.insecure or anyio.run(is_local, config.listen))
+    if is_open:
+        raise CommandError(
+            "unlike a secured EmbeddedNode, an OrbitNode admits clients without credentials by default. In [node], set "
+            "anonymous = false, so that a client needs the secret, a certificate or the consent of authenticate=. If "
+            "authorize checks each caller itself, or anyone may call, set anonymous = true"
+        )
+
+
 def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: bool) -> None:
     with ExitStack() as stack:
         with opened(file, stack) as source:
             node = _configured(config, is_of_embedded=source.is_of_embedded)
+            moved = None
             if source.parts is not None and source.is_of_embedded:
-                backup = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
+                _check_clients(node)
+                backup, moved = from_group(source.checksum, source.parts, stack.enter_context(record_file()))
             elif has_sqlite():
                 bulk = PairFile(stack.enter_context(record_file()))
                 backup = collect_backup(file, source, stack.enter_context(record_file()), bulk)
@@ -201,7 +222,7 @@ def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: boo
                 backup = collect_backup(file, source, [])
         with Progress(f"writing {node.folder}"):
             states = restore_folder(backup, node, bump=bump)
-        known = summary(backup) | {"states": states}
+        known = moved or summary(backup) | {"states": states}
     _print_restored(node.node_id.key, node.folder, known, json=json)
     if json:
         return
