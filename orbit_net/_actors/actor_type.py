@@ -232,17 +232,6 @@ def _type_names(annotation: Any) -> set[str]:
     return set(re.findall(r"\b\w+\b(?![.=])", text)) - _OPTIONAL_WORDS
 
 
-def _check_factory(name: str, factory: Callable[..., Any]) -> None:
-    try:
-        inspect.signature(factory, follow_wrapped=False).bind(None)
-    except ValueError:  # compiled code may have no signature
-        pass
-    except TypeError:
-        raise ConfigurationError(
-            f"the factory of {name} must be a function with one parameter, which gets the actor's reference"
-        ) from None
-
-
 class ActorType:
     """A registered actor type. Its methods are the class's public ``async def`` methods, except the two hooks.
 
@@ -259,8 +248,6 @@ class ActorType:
         local: Collection[str] = (),
     ) -> None:
         self.name = name
-        if factory is not None:
-            _check_factory(name, factory)
         self.make: Callable[[AddressableReference], Any] = _constructor(actor_class) if factory is None else factory
         self._methods = _methods_of(actor_class, local)
         self.invocable = frozenset(self._methods)

@@ -18,6 +18,7 @@ from orbit_net._orbit_node.durable.turns.overflow import buckets_of, find
 from orbit_net._orbit_node.homes.core import View
 from orbit_net._orbit_node.homes.encoding import view_to_proto
 from orbit_net._orbit_node.homes.record import Home
+from orbit_net._orbit_node.keyspace.backup import with_checksum
 from orbit_net._orbit_node.keyspace.core.commands import encode_request
 from orbit_net._orbit_node.node.backup.from_group import from_group
 from orbit_net._orbit_node.node.backup.record_file import record_file
@@ -30,7 +31,7 @@ from orbit_net._transports.group.tokens import TOKEN_ROW
 from orbit_net.cli import main
 from orbit_net.keyspace import Keyspace
 from orbit_net.model import NodeId
-from orbit_net.proto.etcdserverpb import CompactionRequest, DeleteRangeRequest, PutRequest
+from orbit_net.proto.etcdserverpb import CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest
 from orbit_net.proto.orbit.node import ActorRecord, ActorRecords, EmbeddedSection, SnapshotHead, StatePart
 from orbit_net.raft import DurableStorage
 
@@ -220,3 +221,20 @@ def test_key_in_several_records_moves_once_with_its_latest_receipt(tmp_path):
     system, _ = snapshot_in(tmp_path / "a")
     times = {read_key_name(name)[1]: fields[1] - DEFAULT_TTL for name, fields in system.receipts.by_name.items()}
     assert times == {"own": 9, "above": 5, "below": 7, "other": 1}
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_leased_key_that_resembles_one_of_a_store_follows_its_lease(tmp_path, is_revoked):
+    key = b"jobs:state/due/1"
+    requests = [PutRequest(key=key, value=b"old"), LeaseGrantRequest(id=11, ttl=60)]
+    requests += [PutRequest(key=key, value=b"new", lease=11)]
+    if is_revoked:  # a restore revokes the leases of the directory's keys
+        requests += [PutRequest(key=b"/orbit/mine", lease=11)]
+    keyspace = Keyspace()
+    for request in requests:
+        keyspace.apply(0, encode_request(request))
+    file = tmp_path / "snapshot"
+    file.write_bytes(b"".join(with_checksum(keyspace.snapshot_pieces())))
+    assert main(["snapshot", "restore", str(file), *into_keyspace(tmp_path / "a")]) == 0
+    found = [(pair.value, pair.lease) for pair in pairs_in(tmp_path / "a") if pair.key == key]
+    assert found == ([] if is_revoked else [(b"new", 11)])

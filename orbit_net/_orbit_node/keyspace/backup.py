@@ -12,12 +12,11 @@ from orbit_net._orbit_node.keyspace.core.leases import Leases
 from orbit_net._orbit_node.keyspace.core.mvcc import MvccStore
 from orbit_net._orbit_node.keyspace.core.snapshot import check_format, read_parts, write_parts
 from orbit_net.errors import DecodeError
+from orbit_net.proto.mvccpb import KeyValue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
-
-    from orbit_net.proto.mvccpb import KeyValue
 
 
 _PAGE: Final = 512
@@ -72,6 +71,8 @@ def _page_of(pairs: Iterator[KeyValue], revision: int) -> MvccStore:
 class PartialKeyspace(Keyspace):
     """The key space in a snapshot, without the keys that are ``left_out``. Their versions go to ``take``, in order.
 
+    A key stays from its first version with a lease on, and ``take`` then gets a tombstone for it.
+
     Its history has gaps, so it must be compacted before its own snapshot. Raises :class:`DecodeError`.
     """
 
@@ -90,18 +91,26 @@ class _Sieve(MvccStore):
         super().__init__()
         self._left_out = left_out
         self._take = take
+        self._leased: set[bytes] = set()
 
     def load(self, pair: KeyValue) -> None:
-        if self._left_out(pair.key):
-            self._take(pair)
-        else:
+        if self._keeps(pair):
             super().load(pair)
 
     def replay(self, pair: KeyValue) -> None:
-        if self._left_out(pair.key):
-            self._take(pair)
-        else:
+        if self._keeps(pair):
             super().replay(pair)
+
+    def _keeps(self, pair: KeyValue) -> bool:
+        """Return whether a version stays here, and otherwise pass it on."""
+        if pair.key in self._leased or not self._left_out(pair.key):
+            return True
+        if pair.lease:  # the revocation of that lease must find the key
+            self._leased.add(pair.key)
+            self._take(KeyValue(key=pair.key))
+            return True
+        self._take(pair)
+        return False
 
 
 def read_backup(path: Path) -> Keyspace:

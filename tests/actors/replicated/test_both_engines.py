@@ -287,9 +287,13 @@ async def test_deployment_is_refused_without_an_upgrade_step_and_converts_with_o
 
 
 @pytest.mark.parametrize("group", [False, True])
-async def test_factory_without_a_parameter_is_refused_at_the_start(actor_cluster, group):
-    with pytest.raises(ConfigurationError, match="the factory of Wallet must be a function with one parameter"):
-        await actor_cluster(Wallet, factories={Wallet: lambda: None}, group=group)
+async def test_factory_whose_signature_hides_an_injected_parameter_is_called(actor_cluster, group):
+    def make(reference):
+        return Probe()
+
+    make.__signature__ = inspect.signature(lambda reference, database: None)
+    cluster = await actor_cluster(Probe, factories={Probe: make}, group=group)
+    assert await cluster.actor(Probe).put(1) == 1
 
 
 async def test_fixture_says_how_to_pass_a_list_of_classes(actor_cluster):

@@ -84,9 +84,10 @@ class Backup:
 
     def pair(self, key: bytes) -> KeyValue | None:
         """Return the pair of the key space with a key, or None."""
-        if self.bulk is not None and _BULK.search(key):
+        found = None if self.keyspace is None else self.keyspace.versions.get(key)
+        if found is None and self.bulk is not None:
             return self.bulk.get(key)
-        return None if self.keyspace is None else self.keyspace.versions.get(key)
+        return found
 
 
 def read_any_backup(path: Path, progress: Callable[[int], None] = lambda size: None) -> Backup | EmbeddedBackup:
