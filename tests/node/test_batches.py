@@ -10,6 +10,8 @@ import anyio
 import pytest
 
 from orbit_net._actors.replicated.calls import Calls
+from orbit_net._actors.replicated.engine import GroupActors
+from orbit_net._actors.replicated.executor import CallExecutor
 from orbit_net._transports.streams import session
 from orbit_net.client import Channel
 from orbit_net.errors import OrbitError, OrbitTimeout, Overloaded, RpcError
@@ -140,6 +142,39 @@ async def test_calls_keep_their_order_while_the_group_has_no_leader(tmp_path):
         await until(lambda: node.raft.get_leader() is None)
         tasks.start_soon(partial(nodes.start, "b", wait=False))
         await together(*(partial(note, str(n)) for n in range(30)))
+        assert (await node.actor(Wallet, "ann").read()).notes == sent
+
+
+async def test_calls_keep_their_order_while_the_leader_is_starting(tmp_path, monkeypatch):
+    async def admit_later(engine):
+        await until(lambda: len(turned_away) >= 35)
+        await admit(engine)
+
+    def evaluate(executor, call, read):
+        if not executor._is_started:
+            turned_away.append(call)
+        return plain(executor, call, read)
+
+    async def note(text):
+        sent.append(text)
+        await node.actor(Wallet, "ann").note(text)
+
+    async def note_more():
+        await until(lambda: len(turned_away) >= 32)
+        await together(*(partial(note, f"late {n}") for n in range(10)))
+
+    sent, turned_away = [], []
+    admit, plain = GroupActors.admit, CallExecutor._call
+    async with wallets(tmp_path) as nodes:
+        node = nodes.nodes["a"]
+        await node.actor(Wallet, "ann").read()
+        await nodes.stop("b")
+        monkeypatch.setattr(GroupActors, "admit", admit_later)
+        monkeypatch.setattr(CallExecutor, "_call", evaluate)
+        await nodes.start("b", wait=False)
+        await until(lambda: nodes.nodes["b"].raft.get_leader() is not None)
+        await node.raft.transfer_leadership("b")
+        await together(note_more, *(partial(note, str(n)) for n in range(30)))
         assert (await node.actor(Wallet, "ann").read()).notes == sent
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager, nullcontext
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import anyio
 
@@ -66,6 +66,16 @@ _BLOCKING: Final = (
     "nothing was saved, and the call is not sent again: two Raft leaders have stopped responding while they had it. "
     "Its method, or that of a concurrent call, may block the event loop: see their logs"
 )
+
+
+class _Obstacle(NamedTuple):
+    """The reason why an attempt has not run, although a later one may."""
+
+    reason: str
+
+
+_STARTING: Final = _Obstacle("the Raft leader is starting")
+_LACKING: Final = _Obstacle("the Raft leader lacks the code for it")
 
 
 def _lane_of(header: Header, reference: AddressableReference) -> Lane:
@@ -158,7 +168,7 @@ class Calls:
         self._numbers = count()
         self._was_usable = False
         self._lines: dict[AddressableReference | str, Line] = {}
-        """By reference, the calls of a held actor. By its row, the other calls that need it."""
+        """By reference, the calls of an actor that is held, or whose leader is starting. By a held row, the others."""
         self._large_results = LargeResults()
         view.node.system.large_entry_listeners.append(self._large_results.note)
 
@@ -318,28 +328,50 @@ class Calls:
         send_by = min(call.deadline, now() + call.patience)
         if call.attempt is not None:
             send_by = min(send_by, call.attempt.send_by)
-        while True:
-            try:
-                outcome = await self._outcome(call, resumes, send_by)
-            except OutcomeUnknown:  # it may have run, so only the caller's lane or key makes a repetition safe
-                raise
-            except ResentTooOften:
-                return refusal(_BLOCKING, SAVE_FAILED)
-            except (NotLeader, ProposalDropped) as error:
-                obstacle = str(error)
-            except RaftError as error:  # the node has stopped
-                raise Overloaded(f"{reference}.{call.method} was not run: {error}") from error
-            else:
-                result = self._result_of(outcome)
-                if result is not None:
-                    return result
-                obstacle = "the Raft leader is starting, or lacks the code for it"
+        result = await self._attempt(call, resumes, send_by)
+        while isinstance(result, _Obstacle):
             if now() + _PAUSE >= send_by:
-                raise call.not_run(obstacle)
-            await anyio.sleep(_PAUSE)
+                raise call.not_run(result.reason)
+            # A call that lacks code must not delay its actor's others, and one that resumes is first in its line.
+            if result is _STARTING and call.member and not resumes:
+                result = await self._repeat_in_line(call, send_by)
+            else:
+                await anyio.sleep(_PAUSE)
+                result = await self._attempt(call, resumes, send_by)
+        return result
 
-    def _result_of(self, committed: Outcome) -> str | InvocationFailure | Held | None:
-        """Return None if another leader may run the call."""
+    async def _repeat_in_line(self, call: Call, send_by: float) -> str | InvocationFailure | Held | _Obstacle:
+        """Repeat a call that a starting leader has turned away, after the earlier calls of its actor."""
+        with self._place_in(call.reference, call.number) as line:
+            line.is_blocked = True
+            with anyio.CancelScope(deadline=send_by) as waiting:
+                await anyio.sleep(_PAUSE)
+                await line.wait_first(call.number)
+            if waiting.cancelled_caught:
+                return _STARTING
+            if line.is_blocked:
+                # If this attempt is turned away too, it blocks the line again before the next call runs.
+                line.is_blocked = False
+                return await self._attempt(call, False, send_by)
+        return await self._attempt(call, False, send_by)
+
+    async def _attempt(
+        self, call: Call, resumes: str | bool, send_by: float
+    ) -> str | InvocationFailure | Held | _Obstacle:
+        """Submit a call once. :class:`OutcomeUnknown` passes: only the caller's lane or key makes a repetition safe."""
+        try:
+            outcome = await self._outcome(call, resumes, send_by)
+        except OutcomeUnknown:
+            raise
+        except ResentTooOften:
+            return refusal(_BLOCKING, SAVE_FAILED)
+        except (NotLeader, ProposalDropped) as error:
+            return _Obstacle(str(error))
+        except RaftError as error:  # the node has stopped
+            raise Overloaded(f"{call.reference}.{call.method} was not run: {error}") from error
+        return self._result_of(outcome)
+
+    def _result_of(self, committed: Outcome) -> str | InvocationFailure | Held | _Obstacle:
         if committed.verdict is Verdict.KEY_REUSED:
             return refusal(_REUSED, SETTLED)
         if committed.verdict not in _EVALUATED:
@@ -356,4 +388,6 @@ class Calls:
                 return refusal(outcome.description, outcome.platform, outcome.classes)
             case Lack() if reason := self._voters.why_nowhere(outcome):
                 return refusal(reason)
-        return None
+            case Lack():
+                return _LACKING
+        return _STARTING

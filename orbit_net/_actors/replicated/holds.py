@@ -90,7 +90,7 @@ class Holds:
 
 
 class Line:
-    """A member's calls that wait for one held actor, by their numbers.
+    """A member's calls that wait for one held actor, or for a starting leader, by their numbers.
 
     Attributes:
         is_blocked: Whether the leader turns them away, so that only the first is sent until one has an outcome.
