@@ -55,7 +55,9 @@ def serve(is_group, tmp_path, free_tcp_port):
     @asynccontextmanager
     async def serve(*classes):
         if is_group:
-            node = EmbeddedNode("a", {"a": address}, data=tmp_path, actors=classes)
+            # A method that lasts an election timeout is refused for a while, also if it only waited for a core.
+            raft = replace(EmbeddedNode.DEFAULT_RAFT, election_timeout=(30, 60))
+            node = EmbeddedNode("a", {"a": address}, data=tmp_path, actors=classes, raft=raft)
         else:
             node = OrbitNode(NodeConfig.load(node={"name": "a", "listen": address, "data": tmp_path}, environment={}))
             for kind in classes:
