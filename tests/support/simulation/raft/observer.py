@@ -140,6 +140,8 @@ class Observer:
 
     def _look_for_holders(self, core, log, index, *memberships):
         holders = {peer for peer, progress in core.progress.items() if progress.match >= index}
+        # A reordered rejection may have followed the commit in the same iteration.
+        holders |= {peer for peer, held in self._hearing.held_at_rejection.items() if held >= index}
         if log.stable >= index:
             holders.add(self._name)
         if not any(is_majority(membership, holders) for membership in memberships):

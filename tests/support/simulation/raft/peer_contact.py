@@ -25,6 +25,8 @@ class PeerContact:
         self._since = None  # when it began to lead these members
         self._votes = set()  # (term, voter)
         self._commit = 0  # before the message
+        self.held_at_rejection = {}
+        """By peer, the committed index that it had acknowledged before a rejection, which may reset its match."""
         core.step = self.step
 
     def step(self, message):
@@ -36,6 +38,9 @@ class PeerContact:
         # A duplicate request gets the original response, regardless of the current leader.
         again = message.term == core.term and core.vote == message.sender
         pending, self._commit = len(core._after_persist), core.log.commit
+        if isinstance(message, AppendEntriesResponse) and not message.success and message.sender in core.progress:
+            held = min(core.progress[message.sender].match, core.log.commit)
+            self.held_at_rejection[message.sender] = max(held, self.held_at_rejection.get(message.sender, 0))
         self._step(message)
         if isinstance(message, AppendEntriesRequest | InstallSnapshot):
             if message.term == core.term:
@@ -67,6 +72,7 @@ class PeerContact:
 
     def look(self):
         """With check-quorum, check that a leader steps down without a responsive majority (thesis §6.2)."""
+        self.held_at_rejection.clear()
         core, membership = self._core, self._core.log.membership
         if core.role is not Role.LEADER or not core.config.check_quorum:
             self._since = None
