@@ -21,6 +21,7 @@ from orbit_net.proto.etcdserverpb import PutRequest
 from orbit_net.proto.etcdserverpb.services import KvStub
 from orbit_net.raft import KeyValueStore, ReplicatedKeyValue
 from support import stored_group_actors as released
+from support.certificates import Site
 from support.command_line import CommandLine
 from support.etcd_server import free_ports
 from support.replicated_nodes import ANN, Account, bank, transfer
@@ -436,3 +437,16 @@ async def test_move_to_a_secured_node_needs_a_choice_about_anonymous_clients(mov
     status, output = await moves.restore("--config", file)
     assert (status != 0, "anonymous = false" in output, not (tmp_path / "x").exists()) == (is_refused,) * 3
     assert is_refused or ": actors 1, idempotency_keys 2\n" in output
+
+
+@pytest.mark.parametrize(("verification", "is_refused"), [("optional", True), ("required", False)])
+async def test_move_to_a_node_that_requires_certificates_needs_no_choice(moves, tmp_path, verification, is_refused):
+    async with moves.group() as group:
+        await add_once(group, "kept", "k1")
+    Site(tmp_path)
+    tls = 'certificate = "server.crt"\nprivate_key = "server.key"\nca = "ca.crt"\n'
+    file = tmp_path / "x.toml"
+    text = f'[node]\nname = "x"\ndata = "x"\n[security]\n{tls}client_verification = "{verification}"\n'
+    file.write_text(text, "utf-8")
+    status, output = await moves.restore("--config", file)
+    assert (status != 0, "anonymous = false" in output) == (is_refused, is_refused), output

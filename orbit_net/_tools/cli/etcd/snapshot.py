@@ -222,7 +222,9 @@ def _restore_orbit_node(file: Path, config: Path | None, *, bump: int, json: boo
                 backup = collect_backup(file, source, [])
         with Progress(f"writing {node.folder}"):
             states = restore_folder(backup, node, bump=bump)
-        known = moved or summary(backup) | {"states": states}
+        known = moved  # the records of a moved group also have a tombstone for each deleted actor with keys
+        if known is None:
+            known = summary(backup) | {"states": states}
     _print_restored(node.node_id.key, node.folder, known, json=json)
     if json:
         return
